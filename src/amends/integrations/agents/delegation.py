@@ -25,14 +25,13 @@ _FRAMEWORKS = frozenset(
 def find_delegates(function: object, agent_type: type) -> list[object]:
     """Return the tools with side effects, and the instances of `agent_type`, that `function` may call."""
     home = getattr(getattr(function, "func", function), "__module__", None)
-    return list(dict.fromkeys(_search(function, agent_type, home, _DEPTH_MAX, set())))
+    found = _search(function, agent_type, home, _DEPTH_MAX, set())
+    return list({id(each): each for each in found}.values())
 
 
 def find_agents[T](function: object, kind: type[T]) -> list[T]:
     """Return a framework's agents that `function` names, whether or not they are protected."""
-    home = getattr(getattr(function, "func", function), "__module__", None)
-    found = _search(function, kind, home, _DEPTH_MAX, set())
-    return list({id(each): each for each in found if isinstance(each, kind)}.values())
+    return [each for each in find_delegates(function, kind) if isinstance(each, kind)]
 
 
 def is_from_framework(function: object) -> bool:

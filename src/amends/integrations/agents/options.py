@@ -161,6 +161,10 @@ class Settings:
             outermost=self.outermost or self,
         )
 
+    def find_runtime(self) -> Runtime | None:
+        """Return the runtime, or None if nothing is recorded."""
+        return extension.recording_runtime(self.of_workflow.get("runtime"))
+
     def tool_names(self) -> set[str]:
         """Return the tool names that the options mention."""
         names = {*self.requires, *self.optional, *self.alternatives}

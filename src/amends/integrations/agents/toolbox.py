@@ -72,7 +72,7 @@ UNCLASSIFIED_ROUTES = {
 }
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class KnownTool:
     """A framework's tool. `tools` holds the declarations under which its calls are recorded."""
 
@@ -88,8 +88,9 @@ class KnownTool:
         """Return whether a call may change something, which it may unless the tool is declared to have no effect."""
         return self.entry.effect is not Effect.NONE or self.route is Route.DELEGATING
 
+    @functools.cached_property
     def repeats_by_arguments(self) -> bool:
-        """Return whether an equal call under another id is a repeat."""
+        """Whether an equal call under another id is a repeat."""
         return all(tool.contract.duplicates != ALLOW and not tool.contract.repeatable for tool in self.tools)
 
 

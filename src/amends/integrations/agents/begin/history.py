@@ -22,7 +22,7 @@ def read_history(run: RunContext) -> None:
         Rejected: The run answers a pause that the task has left behind.
     """
     calls = run.calls
-    runtime = run.find_runtime()
+    runtime = run.settings.find_runtime()
     # Only a workflow that is recorded can be resumed.
     assert calls.handle is not None
     assert run.held is not None

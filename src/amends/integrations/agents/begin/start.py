@@ -106,7 +106,7 @@ async def start_run(run: RunContext, mode: Mode) -> None:
 
 async def _open_workflow(run: RunContext, mode: Mode, arrival: Arrival) -> None:
     """Decide on the run's task, and enter its workflow."""
-    runtime = run.find_runtime()
+    runtime = run.settings.find_runtime()
     if runtime is not None and runtime.settings.mode == "enforce":
         choose = partial(choose_task, run, runtime, arrival, is_optional=may_run_ahead(run))
         await in_own_thread(choose) if mode.is_async else choose()
@@ -127,7 +127,7 @@ def _explain_rollback(run: RunContext, error: WorkflowTurned) -> RolledBack:
     run.report = run.look_up_report() or build_bare_report(error)
     run.notice.undone_before[id] = run.report
     with suppress(LedgerUnavailable):
-        if (runtime := run.find_runtime()) and (undone := (tasks := run.read_thread(runtime)).find(id)):
+        if (runtime := run.settings.find_runtime()) and (undone := (tasks := run.read_thread(runtime)).find(id)):
             run.notice.starts |= tasks.read_starts(undone)
     message = (
         f"workflow {id!r} has been rolled back, so the run cannot be resumed: its checkpoint describes effects that "
@@ -150,7 +150,7 @@ def _set_up(run: RunContext, arrival: Arrival) -> None:
     run.calls = calls = Calls(run.workflow, run.settings, run.toolbox, parent, shared)
     run.move(State.RUNNING)
     run.names.handle = handle = calls.handle
-    runtime = run.find_runtime()
+    runtime = run.settings.find_runtime()
     if runtime is not None and handle is not None:
         run.earlier = EarlierTasks(
             handle, run.read_thread(runtime), arrival, run.decision, run.settings, calls.index.writes

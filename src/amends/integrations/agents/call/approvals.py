@@ -49,11 +49,6 @@ def needs_approval(run: RunContext, call: ToolCall) -> bool:
     return False
 
 
-def waits_in_place(run: RunContext) -> bool:
-    """See `Run.waits_in_place`."""
-    return run.calls.must_wait or run.is_in_tool
-
-
 def is_edited(run: RunContext, held: HeldCalls, id: str, call: ToolCall) -> bool:
     """Return whether a call that waited for an operator is resumed with other arguments."""
     before = held.find_resumed(id, call.id) if run.is_resuming else None
@@ -72,7 +67,7 @@ def check_waiting(run: RunContext, held: HeldCalls, id: str, call: ToolCall) -> 
     """Return the answer to a call that has been declined. Raise `ApprovalPending` if it has been postponed."""
     # A wrapper or a delegating tool would run again, only to reach a request that is pending.
     is_undecided = call.can_pause and held.is_undecided(id, call.id or "")
-    would_run_in_vain = is_undecided and not waits_in_place(run) and not needs_approval(run, call)
+    would_run_in_vain = is_undecided and not run.waits_in_place and not needs_approval(run, call)
     if would_run_in_vain:
         held.postpone(id)
     if run.calls.stopped is not None or held.admit(id, call):

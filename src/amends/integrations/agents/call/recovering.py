@@ -52,7 +52,7 @@ async def recover(run: RunContext, mode: Mode, first: ToolInvocation, invoke: In
 async def answer_replaced(run: RunContext, mode: Mode, call: ToolCall) -> Answer | None:
     """Answer a call in whose place an alternative has succeeded, so that it must not be made as well."""
     others = list(run.toolbox.alternative_calls(call, can_await=mode.is_async))
-    if others and run.toolbox.find(call).repeats_by_arguments():
+    if others and run.toolbox.find(call).repeats_by_arguments:
         asked = call.name, call.arguments
         others += [other for failed, other in run.calls.replaced if (failed.name, failed.arguments) == asked]
     other = next((each for each in others if run.calls.journal.has_succeeded(each.id or "")), None)

@@ -19,7 +19,7 @@ logger = logging.getLogger(__name__)
 
 def prepare_resume(run: RunContext, *, is_stopped: bool, is_pausing: bool) -> None:
     """Save what a resume needs. The parent of a run that `is_stopped` must wait for its rollback."""
-    if (runtime := run.find_runtime()) is not None:
+    if (runtime := run.settings.find_runtime()) is not None:
         runtime.run_outside_collection(lambda: save_for_resume(run, is_pausing=is_pausing, has_answered=is_pausing))
     if is_stopped and run.outer is not None and run.is_child and run.calls.is_enforced:
         run.outer.children.stopped[run.workflow.id] = run.outer_call.call.id if run.outer_call else None

@@ -197,7 +197,7 @@ def _is_kept_by_lease(status: StatusView | None) -> bool:
 def _ask_rule(run: RunContext, rule: Callable[[Ending], bool | str], ending: Ending) -> bool | str:
     """Ask the `succeeded` rule, and record its reason for the next attempt's model."""
     verdict = rule(ending)
-    if isinstance(verdict, str) and run.find_runtime():
+    if isinstance(verdict, str) and run.settings.find_runtime():
         run.names.save(Note(objection=verdict[:OBJECTION_CHARACTERS_MAX]))
     return verdict
 

@@ -83,7 +83,8 @@ class ProxiedCall:
         self._request = request
         self._handle = handle
         self._invocation = invocation
-        self._is_models_tool = invocation is not None and request.is_all_of(invocation)
+        # The model's call, if its tool does nothing but send this one
+        self._models_call = invocation if invocation is not None and request.is_all_of(invocation) else None
         self._started: StepEvent | None = None
         self._result: Any = None
         self._error: Exception | None = None
@@ -100,13 +101,12 @@ class ProxiedCall:
         except InvalidTicketError as error:
             return await self._leave_to_proxy(str(error), is_undone=offer["undoes_on_disconnect"] is True)
         contract = plan.contract
-        invocation = self._invocation
         if contract is None or await self._is_recorded_by_caller(contract):
             if plan.rejection:
                 return self._request.build_result(plan.rejection, is_error=True)
             return await self._request.send(self._ticket(handshake.UNRECORDED))
-        if invocation is not None and self._is_models_tool:
-            self._withdraw_own_step(invocation, f"{contract.tool_name} has a contract at the MCP proxy")
+        if self._models_call is not None:
+            self._withdraw_own_step(self._models_call, f"{contract.tool_name} has a contract at the MCP proxy")
         if contract.effect is Effect.NONE:
             return await self._request.send(self._ticket(handshake.UNRECORDED))
         connection = contract.tool_name.partition(".")[0]
@@ -166,10 +166,10 @@ class ProxiedCall:
         Raises:
             NotProtected: The call would then be made without the approval that the proxy's contract asks for.
         """
-        is_withdrawn = self._invocation is not None and self._invocation.is_withdrawn
+        is_withdrawn = self._invocation is not None and self._invocation.steps.is_withdrawn
         if contract.effect is Effect.NONE or is_withdrawn:
             return False
-        is_open = self._invocation is not None and self._is_models_tool and self._invocation.running
+        is_open = self._models_call is not None and self._models_call.steps.running
         adds_nothing = is_open and declared_effect(contract) is Effect.UNCLASSIFIED and contract.approval_ms is None
         if adds_nothing:
             return True
@@ -209,8 +209,8 @@ class ProxiedCall:
         contract = plan.contract
         assert contract is not None
         assert server.latest is not None
-        if invocation is not None and self._is_models_tool:
-            contract = replace(contract, attributes={**contract.attributes, CALLED_AS: invocation.call.name})
+        if self._models_call is not None:
+            contract = replace(contract, attributes={**contract.attributes, CALLED_AS: self._models_call.call.name})
         arguments = request.arguments if plan.step_input is None else plan.step_input
         call = hide_arguments(Call(contract, b"", arguments))
         self._contract = contract
@@ -262,8 +262,8 @@ class ProxiedCall:
         self._error = None
         if self._invocation is not None:
             note_not_made(self._invocation, call, self._handle, None)
-            if self._is_models_tool:
-                self._invocation.outcome.recorded = step.output
+        if self._models_call is not None:
+            self._models_call.outcome.recorded = step.output
         return Report(Status.SUCCEEDED, output=step.output)
 
     async def _forward(self, plan: Plan) -> Report:

@@ -247,7 +247,7 @@ class CallIndex:
 def build_key(tool: KnownTool, call: ToolCall) -> str:
     """Return the `key` of a `SavedCall`, or "" if another agent's equal call of this tool is no repeat."""
     is_one_step = tool.route in (Route.BY_NAME, Route.DECORATED)
-    if not (is_one_step and declares_effects(tool.entry.contract) and tool.repeats_by_arguments()):
+    if not (is_one_step and declares_effects(tool.entry.contract) and tool.repeats_by_arguments):
         return ""
     secrets = tool.entry.tool.shape.secrets
     arguments = {name: value for name, value in call.arguments.items() if name not in secrets}

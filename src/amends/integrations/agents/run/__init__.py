@@ -1,33 +1,29 @@
 """One invocation of a protected agent, as an adapter sees it.
 
 `Run` leaves the work to the packages `begin`, `call` and `end`. It inherits what an application reads from `results`,
-and what an adapter reports before the start from `preparation`.
+what an adapter reports before the start from `preparation`, and its start and end from `lifecycle`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, AsyncIterable, Awaitable, Callable, Collection, Generator, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import AbstractContextManager
-from types import TracebackType
 from typing import Any, Self
 
 from amends.common.wording.questions import MAY_BE_UNDONE
 from amends.integrations._modes import ASYNC, SYNC, complete
-from amends.integrations.agents import streams
 from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.approvals.interrupts import parse_answer
 from amends.integrations.agents.begin.arrival import arrive
-from amends.integrations.agents.begin.start import start_run
-from amends.integrations.agents.call.approvals import needs_approval, waits_in_place
+from amends.integrations.agents.call.approvals import needs_approval
 from amends.integrations.agents.call.tool_call import build_reply, make_call
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.end.closing import end_run
 from amends.integrations.agents.options import Settings
 from amends.integrations.agents.run.context import InRun, RunContext
+from amends.integrations.agents.run.lifecycle import RunLifecycle
 from amends.integrations.agents.run.needed_calls import may_be_undone
-from amends.integrations.agents.run.preparation import RunPreparation
 from amends.integrations.agents.run.states import Request, State
 from amends.integrations.agents.toolbox import Toolbox
 from amends.producers.extension import WorkflowHandle
@@ -36,7 +32,7 @@ from amends.tools.errors import AmendsError
 logger = logging.getLogger(__name__)
 
 
-class Run(RunPreparation):
+class Run(RunLifecycle):
     """One invocation of a protected agent. An adapter uses it with `with` or `async with`, or through `stream`.
 
     Attributes:
@@ -67,99 +63,11 @@ class Run(RunPreparation):
         """The open workflow, for an adapter whose agent is another process. None unless the run has started."""
         return self._context.calls.handle if self._context.has_started else None
 
-    # --- the start and the end --------------------------------------------------------------------------------------
-
-    def start(self) -> None:
-        """Open the workflow. A new task first waits for the rollback of its thread's stopped and dead tasks.
-
-        If the thread's task was kept open, the run continues it, and takes its `workflow_id` and `task`.
-
-        Raises:
-            AlreadyRunning: Another run owns the task.
-            Rejected: The task has succeeded, or has already answered this message or pause.
-            EarlierTaskOpen: Such a rollback has not finished in time, or the thread is answering another message.
-            RolledBack: The run to resume has been rolled back.
-            AmendsError: As on entering a `workflow`.
-        """
-        complete(start_run(self._context, SYNC))
-
-    async def start_async(self) -> None:
-        """Async version of `start`."""
-        await start_run(self._context, ASYNC)
-
-    def end(self, error: BaseException | None = None) -> None:
-        """End the run, with the exception that the framework raised, if any. The caller re-raises that exception.
-
-        Raises:
-            RolledBack: The run has failed by its rule, or was rolled back by another party.
-            AmendsError: The error that stopped the run, or `NotProtected`.
-        """
-        complete(end_run(self._context, SYNC, error))
-
-    async def end_async(self, error: BaseException | None = None) -> None:
-        """Async version of `end`."""
-        await end_run(self._context, ASYNC, error)
+    # --- calls ------------------------------------------------------------------------------------------------------
 
     def active(self) -> AbstractContextManager[None]:
         """Return a context manager for code that belongs to the run. Tasks started in it inherit the run."""
         return InRun(self._context)
-
-    def __enter__(self) -> Self:
-        self.start()
-        self._scope = self.active()
-        self._scope.__enter__()
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._scope.__exit__(None, None, None)
-        self.end(error)
-
-    async def __aenter__(self) -> Self:
-        await self.start_async()
-        self._scope = self.active()
-        self._scope.__enter__()
-        return self
-
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._scope.__exit__(None, None, None)
-        await self.end_async(error)
-
-    def stream[T](
-        self,
-        open: Callable[[], Iterable[T]],
-        *,
-        is_final: Callable[[T], bool] | None = None,
-        is_answered: Callable[[], bool] = lambda: False,
-    ) -> Generator[T]:
-        """Yield the items of `open()`, starting the run at the first step.
-
-        At an item that `is_final`, the rest is read and the run ends before anything more is yielded. Closing the
-        stream earlier is a cancellation, unless a chat `is_answered` all the same.
-        """
-        return streams.stream(self._context, open, is_final, is_answered)
-
-    def stream_async[T](
-        self,
-        open: Callable[[], AsyncIterable[T]],
-        *,
-        is_final: Callable[[T], bool] | None = None,
-        on_leaving: streams.OnLeaving | None = None,
-        wrap_notice: Callable[[str], T] | None = None,
-    ) -> AsyncGenerator[T]:
-        """Async version of `stream`.
-
-        Args:
-            on_leaving: Is called if the reader of a chat leaves early. It returns None if the run has stopped, or else
-                an awaitable that tells whether its answer was stored all the same. The run then ends in the background.
-            wrap_notice: Turns a chat's notice into an item, for a server that has no place for `answering`.
-        """
-        return streams.stream_async(self._context, open, is_final, on_leaving, wrap_notice)
-
-    # --- calls ------------------------------------------------------------------------------------------------------
 
     def call(self, call: ToolCall, invoke: Callable[[dict[str, Any]], Any]) -> Any:
         """Record a tool call and make it with `invoke`, which takes the arguments and may be called more than once.
@@ -309,7 +217,7 @@ class Run(RunPreparation):
     @property
     def waits_in_place(self) -> bool:
         """Whether an undecided call stops this run even if the adapter could pause it."""
-        return waits_in_place(self._context)
+        return self._context.waits_in_place
 
     def needs_approval(self, call: ToolCall) -> bool:
         """Return whether the contract of a call's own tool asks for an operator's approval."""

@@ -30,7 +30,7 @@ class UndoneTask(NamedTuple):
 
 def find_undone(run: RunContext) -> UndoneTask | None:
     """See `Run.find_undone`. Blocks."""
-    runtime = run.find_runtime()
+    runtime = run.settings.find_runtime()
     id = run.workflow.id
     if runtime is None or runtime.settings.mode != "enforce" or not run.is_root or run.id_form is None:
         return None
@@ -48,7 +48,7 @@ def find_undone(run: RunContext) -> UndoneTask | None:
 
 def find_state(run: RunContext) -> TaskState:
     """Return the state of the task that a run would resume. Blocks."""
-    runtime = run.find_runtime()
+    runtime = run.settings.find_runtime()
     if runtime is None:
         return TaskState.UNKNOWN
     tasks = run.read_thread(runtime)

@@ -3,25 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TypedDict, Unpack
+from typing import Unpack
 from weakref import WeakSet
 
 from amends.integrations.agents.adapter import Adapter
-from amends.integrations.agents.protection import Protection, find_parent
+from amends.integrations.agents.protection import Protection, RunArguments, find_parent
 from amends.integrations.agents.run import Run
 from amends.integrations.agents.run.context import list_enclosing
-
-
-class RunArguments(TypedDict, total=False):
-    """The arguments of `Protection.run`."""
-
-    thread: str | None
-    task: str | None
-    previous: str | None
-    resuming: bool
-    workflow_id: str | None
-    is_first: bool
-    may_be_unsaved: bool
 
 
 class AgentRuns:
