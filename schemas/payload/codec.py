@@ -209,7 +209,7 @@ def lacks_undo_value(arguments: bytes, output: bytes | None) -> bool:
     """Return whether an event's undo arguments have a placeholder, or refer to a result that it does not hold whole."""
     if RESULT_REFERENCE in arguments and (output is None or is_cut(output)):
         return True
-    return holds_lost_value(arguments)
+    return _OPAQUE_BEGINS in arguments or _CUT_BEGINS in arguments
 
 
 def is_cut(payload: bytes) -> bool:
