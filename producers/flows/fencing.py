@@ -2,7 +2,7 @@
 
 - Strict fence: STARTED asks the processor for a status record, and the call waits for one as of that offset or later.
   That status reflects everything that ended the epoch earlier in the ledger: failures, rollback requests and accepted
-  timeouts. Irreversible and approved calls always have it.
+  timeouts.
 - Other writers: if another process also runs the workflow, its events before this STARTED are read. If both make the
   same call, the one with the earlier STARTED proceeds.
 - Final check: the latest status must show the same epoch and, in a job, the same owner. Less than half a lease may have
@@ -35,12 +35,18 @@ from amends.producers.model.effects import (
 from amends.producers.model.ledger import History
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import Phase
-from amends.schemas.contract import Idempotency
+from amends.schemas.contract import STRICT, Contract, Idempotency
+from amends.schemas.contract import Effect as EffectClass
 from amends.schemas.facts import StepEvent
 from amends.tools.errors import LedgerUnavailable
 
 OTHERS = "another process started the same call first"
 UNREAD = "the ledger could not be read to check whether another process is making the same call"
+
+
+def is_strict(contract: Contract, *, approved: bool) -> bool:
+    """Return whether a call must wait for the processor. Irreversible and approved calls always do."""
+    return contract.fence == STRICT or approved or contract.effect is EffectClass.IRREVERSIBLE
 
 
 def may_collide(asked: Admit, wall_ms: int) -> bool:
