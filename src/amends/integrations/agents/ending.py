@@ -33,6 +33,9 @@ from amends.tools.definition.handlers import is_one_of
 INSTEAD = "/instead/"
 """Separates the id of a failed call from the name of the alternative that amends called in its place."""
 
+Alternatives = Mapping[str, Collection[str]]
+"""For each tool, the tools whose success stands for its own."""
+
 _DECLARED = frozenset({Effect.REVERSIBLE, Effect.COMPENSABLE, Effect.IRREVERSIBLE})
 
 
@@ -121,8 +124,12 @@ class Ending:
     missing: tuple[str, ...] = ()
 
 
+SuccessRule = Callable[[Ending], bool | str]
+"""The `succeeded` option."""
+
+
 def find_unrecovered(
-    calls: Sequence[CallRecord], optional: Collection[str], alternatives: Mapping[str, Collection[str]]
+    calls: Sequence[CallRecord], optional: Collection[str], alternatives: Alternatives
 ) -> tuple[CallRecord, ...]:
     """Return the failures that no later try has replaced. A success of an equal call replaces only its own."""
     failures: dict[str, CallRecord] = {}
@@ -160,7 +167,7 @@ def find_unrecovered(
     return tuple(failure for failure in failures.values() if not assign(failure, set()))
 
 
-def find_refused(calls: Sequence[CallRecord], alternatives: Mapping[str, Collection[str]]) -> list[CallRecord]:
+def find_refused(calls: Sequence[CallRecord], alternatives: Alternatives) -> list[CallRecord]:
     """Return the refused requests that fail no run, but of which its user must hear."""
     counted = [replace(call, _is_handled=False) if call._is_refused else call for call in calls]
     return [call for call in find_unrecovered(counted, (), alternatives) if call._is_refused]
@@ -193,15 +200,13 @@ def _is_failure(call: CallRecord, optional: Collection[str]) -> bool:
     return not call.succeeded and call._effect in _DECLARED and not (is_excused or is_unproven)
 
 
-def find_missing(calls: Sequence[CallRecord], required: Mapping[str, Collection[str]]) -> list[str]:
+def find_missing(calls: Sequence[CallRecord], required: Alternatives) -> list[str]:
     """Return the required names for which none of the tools that satisfy them has succeeded."""
     completed = {call.tool for call in calls if call.succeeded}
     return [name for name, tools in required.items() if completed.isdisjoint(tools)]
 
 
-def why_failed(
-    ending: Ending, rule: Callable[[Ending], bool | str] | None, *, is_chat: bool = False, excuses_all: bool = False
-) -> str:
+def why_failed(ending: Ending, rule: SuccessRule | None, *, is_chat: bool = False, excuses_all: bool = False) -> str:
     """Return why a run that has returned has failed, or "" if it has succeeded. `rule` is the `succeeded` option.
 
     In a chat, a failure that the model has seen is no objection, and `rule` can only add objections. With

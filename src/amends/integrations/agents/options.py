@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, cast
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.agents.ending import Ending
+from amends.integrations.agents.ending import Ending, SuccessRule
+from amends.integrations.agents.identity import Chosen
 from amends.producers import Runtime, extension, workflow
 from amends.producers.extension.model import Preflight
 from amends.schemas.policy import Policy
@@ -125,7 +126,7 @@ class Settings:
     unclassified: Unclassified
     requires: tuple[str, ...]
     optional: tuple[str, ...]
-    succeeded: Callable[[Ending], bool | str] | None
+    succeeded: SuccessRule | None
     pause: Duration
     retries: int | Mapping[str, int]
     retry_delay_ms: int
@@ -134,7 +135,7 @@ class Settings:
     raises: bool
     resolve_within: Duration
     report_within: Duration
-    workflow_id: str | Callable[[str | None, str | None], str] | None
+    workflow_id: Chosen
     on_end: Callable[[Any], None] | None
     of_workflow: Mapping[str, Any]
     gate: Gate | None = None

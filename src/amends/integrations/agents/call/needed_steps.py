@@ -5,7 +5,7 @@ from __future__ import annotations
 from amends.integrations.agents.conversation.given_up_calls import build_heartbeat
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.needed_calls import list_guessed, list_made, list_needed
+from amends.integrations.agents.run.needed_calls import list_made, list_needed
 from amends.producers.extension import clock
 
 
@@ -18,9 +18,11 @@ def save_needed_calls(run: RunContext) -> None:
     has_failure = calls.journal.has_failed_call() or not all(it.record.succeeded for it in run.children.made)
     if calls.handle is None or not has_failure:
         return
-    needed = list_guessed(calls.journal)
+    own = list_made(calls.journal)
+    # The model may have taken a result that merely reads like an error for a success.
+    needed = [each.started for each in own if each.record._is_guess]
     if run.root.settings.is_chat:
-        needed += list_needed(list_made(calls.journal) + run.children.made, run.toolbox.alternatives())
+        needed += list_needed(own + run.children.made, run.toolbox.alternatives())
     for call in needed:
         if call.step_id in calls.needed:
             continue

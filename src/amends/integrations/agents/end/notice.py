@@ -8,6 +8,7 @@ from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.notices import Notice
 from amends.integrations.agents.end.verdict import Cause
 from amends.integrations.agents.ending import (
+    Alternatives,
     CallRecord,
     find_all_failed,
     find_refused,
@@ -62,7 +63,7 @@ def complete_notice(run: RunContext, cause: Cause, *, is_duplicate: bool) -> Non
 
 
 def _add_failures(
-    notice: Notice, calls: list[CallRecord], alternatives: dict[str, set[str]], status: StatusView | None
+    notice: Notice, calls: list[CallRecord], alternatives: Alternatives, status: StatusView | None
 ) -> None:
     notice.failed += find_unrecovered(calls, (), alternatives)
     notice.failed += [call for call in find_unexplained(calls) if call not in notice.failed]

@@ -7,7 +7,8 @@ import logging
 from amends.integrations.agents.conversation.decisions import Action
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.turns import name_pause
-from amends.integrations.agents.ending import CallRecord, Ending, find_missing, find_unrecovered, why_failed
+from amends.integrations.agents.end.summary import build_ending
+from amends.integrations.agents.ending import why_failed
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.states import State
 from amends.producers.extension import why_cannot_pause
@@ -78,18 +79,3 @@ def explain_pause_limit(run: RunContext) -> str:
     """Return why the workflow cannot pause for as long as the options say, or ""."""
     lasting = run.settings.pause  # the default is shortened instead
     return "" if isinstance(lasting, DefaultDuration) else why_cannot_pause(run.workflow, duration_ms(lasting))
-
-
-def build_ending(
-    run: RunContext, calls: tuple[CallRecord, ...], error: Exception | None = None, gave_up: str = ""
-) -> Ending:
-    """Return the run as the rules see it, with these calls."""
-    toolbox = run.toolbox
-    is_clean = all(call.succeeded for call in calls)
-    unrecovered = () if is_clean else find_unrecovered(calls, toolbox.optional(), toolbox.alternatives())
-    missing = tuple(find_missing(calls, toolbox.required())) if run.settings.requires else ()
-    result = run.reports.result
-    has_rule = run.settings.keep_open or run.settings.succeeded  # only the user's rules read the text
-    has_reader = has_rule and error is None and result is not None
-    text = run.adapter.final_text(result) if has_reader else ""
-    return Ending(result, calls, unrecovered, gave_up, error, text, missing)

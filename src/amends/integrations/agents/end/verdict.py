@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
 from functools import partial
 
 from amends.integrations._modes import Mode
@@ -11,8 +10,9 @@ from amends.integrations.agents.approvals.held_calls import HeldCalls
 from amends.integrations.agents.conversation.decisions import Action
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after
-from amends.integrations.agents.end.pauses import build_ending, explain_pause_limit, save_for_resume
-from amends.integrations.agents.ending import Ending, find_replaced, is_objection, why_failed
+from amends.integrations.agents.end.pauses import explain_pause_limit, save_for_resume
+from amends.integrations.agents.end.summary import build_ending
+from amends.integrations.agents.ending import Ending, SuccessRule, find_replaced, is_objection, why_failed
 from amends.integrations.agents.run.context import RunContext
 from amends.producers.extension.model import TURNED_PHASES, StatusView
 from amends.schemas.attributes.chats import INTERRUPTION
@@ -194,7 +194,7 @@ def _is_kept_by_lease(status: StatusView | None) -> bool:
     return INTERRUPTION in status.attributes
 
 
-def _ask_rule(run: RunContext, rule: Callable[[Ending], bool | str], ending: Ending) -> bool | str:
+def _ask_rule(run: RunContext, rule: SuccessRule, ending: Ending) -> bool | str:
     """Ask the `succeeded` rule, and record its reason for the next attempt's model."""
     verdict = rule(ending)
     if isinstance(verdict, str) and run.settings.find_runtime():

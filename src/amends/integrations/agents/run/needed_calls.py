@@ -6,11 +6,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from amends.integrations.agents.conversation.given_up_calls import can_be_undone, may_rely_on, replaces
-from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.ending import Alternatives, CallRecord
 from amends.integrations.agents.journal import Journal
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.facts import StepEvent
@@ -31,18 +31,13 @@ def list_made(journal: Journal) -> list[Made]:
     return [Made(it, journal.starts[it._step_id], it._turn) for it in calls if it._step_id in journal.starts]
 
 
-def list_guessed(journal: Journal) -> list[StepEvent]:
-    """Return the calls whose results merely read like errors. The model may have taken them for successes."""
-    return [each.started for each in list_made(journal) if each.record._is_guess]
-
-
 def may_be_undone(journal: Journal, call_id: str | None) -> bool:
     """Return whether a model's call has failed in a way that has it undone if it has taken effect."""
     made = (each for each in list_made(journal) if re.split("[#~]", each.record._call_id)[0] == call_id)
     return any(not each.record.succeeded and can_be_undone(each.started) for each in made)
 
 
-def list_needed(calls: Sequence[Made], alternatives: Mapping[str, set[str]]) -> list[StepEvent]:
+def list_needed(calls: Sequence[Made], alternatives: Alternatives) -> list[StepEvent]:
     """Return the calls without a result on which a later call, or one of the same response, may rely.
 
     Args:

@@ -5,10 +5,9 @@ from __future__ import annotations
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
 from amends.integrations.agents.conversation.notices import NoticeItem, list_items, write_notice
 from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.invocation import Outcome
 from amends.integrations.agents.run.context import RunContext
 from amends.integrations.agents.run.states import State
-from amends.producers import Story
+from amends.producers import Outcome, Story
 
 
 class RunResults:

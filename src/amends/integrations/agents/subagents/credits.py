@@ -6,9 +6,9 @@ is left to the child workflow.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Sequence
 
-from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.ending import Alternatives, CallRecord
 
 REPEAT = "repeat/"
 """Begins the step id of a call that was answered with another agent's result, which must not count twice."""
@@ -17,8 +17,8 @@ REPEAT = "repeat/"
 def find_credits(
     calls: Sequence[CallRecord],
     parent_calls: Sequence[CallRecord],
-    required: Mapping[str, Collection[str]],
-    alternatives: Mapping[str, Collection[str]],
+    required: Alternatives,
+    alternatives: Alternatives,
     *,
     has_rule: bool,
 ) -> list[CallRecord]:
