@@ -92,6 +92,7 @@ class CallLog:
         self._savepoints = Savepoints()
         self._counts = CallCounts(self._steps, self._savepoints, call_id_prefix)
         self._retries = Retries()
+        self._has_other_scopes = False  # with steps of their own
         self._requested: set[str] = set()  # digests of the calls for which an earlier scope asked approval
         self._replayed: set[str] = set()  # the steps that have answered a call in place of a new attempt
         self._reported: set[str] = set()  # the tools for which this scope has caused a `duplicate_effect`
@@ -118,6 +119,7 @@ class CallLog:
         for offset, event in history:
             self.open_writes.remember(event)
             if isinstance(event, StepEvent):
+                self._has_other_scopes = True
                 self._register_contract(decoded_contract(event.contract))
                 self._steps.apply(event, here=False, kept=True)
                 if event.status is STARTED:
@@ -168,7 +170,7 @@ class CallLog:
     def _may_concern(self, call: Admit) -> bool:
         """Return whether any earlier call may concern this one."""
         steps = self._steps
-        has_past = bool(steps.inherited or self.kept or call.status.turns or self.replay.misleading)
+        has_past = bool(self._has_other_scopes or self.kept or call.status.turns or self.replay.misleading)
         has_known_id = call.call_id in steps.newest or call.tool_call_id in steps.newest
         return has_past or has_known_id or call.call_digest in steps.digests or bool(call.own_key)
 
@@ -181,10 +183,8 @@ class CallLog:
         retried = self._retries.find(call)
         resent = None if retried is None else self._retries.step_for(retried, call, wall_ms)
         identity, step = self._matcher.match(call, resent, wall_ms)
-        if (
-            step is not None and self._steps.ambiguous.get(step.step_id) is MAY_BE_LATER_TRY
-        ):  # a job must not start afresh
-            return Pending(step.step_id, open=False, why=MAY_BE_LATER_TRY)
+        if step is not None and self._steps.ambiguous.get(step.step_id) is MAY_BE_LATER_TRY:
+            return Pending(step.step_id, open=False, why=MAY_BE_LATER_TRY)  # a job must not start afresh
         if step is not None and (step is resent or retries_with_new_objects(call, step)):
             step.unrecorded = call.unrecorded  # the retry may have made new objects
         self._register_contract(call.contract)

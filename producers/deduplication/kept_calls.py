@@ -28,7 +28,6 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 
 from amends.producers.deduplication.job_history import (
-    Value,
     find_fallbacks,
     list_calls,
     list_committed,
@@ -125,11 +124,13 @@ class KeptCalls:
         is_similar = self._by_key.get((tool_name, call.own_key or ""), call.call_digest) != call.call_digest
         if step is not None:
             self._advance_to(step, call)
-        elif sets_value(call.contract, call.touches):
-            self._note_new_value(name_value(call.contract, call.touches))
         else:
-            self._writes[name_value(call.contract, call.touches)] += 1
-            is_similar |= not (call.is_named or self._has_passed(self._list_ahead(call), call))
+            value = name_value(call.contract, call.touches)
+            self._writes[value] += 1
+            if not sets_value(call.contract, call.touches):
+                is_similar |= not (call.is_named or self._has_passed(self._list_ahead(call), call))
+            elif self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
+                self._before_cursor.add(self._last_step_id)
         self._last_step_id = "" if step is None else step.step_id
         if is_similar and (decision := decide(EarlierCall(likeness=Likeness.SIMILAR), "job")).action == "afresh":
             self._diverge(decision.why or OTHER_ARGUMENTS, tool_name)
@@ -209,11 +210,6 @@ class KeptCalls:
             is_behind_cursor = id in self._before_cursor and has_skipped
             if is_behind_cursor or (self._equal_calls[call.call_digest] > 1 and self._unrepeated):
                 self._diverge(_AMBIGUOUS, tool_name)
-
-    def _note_new_value(self, value: Value) -> None:
-        if self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
-            self._before_cursor.add(self._last_step_id)
-        self._writes[value] += 1
 
     def _advance_to(self, step: KnownStep, call: Admit) -> None:
         """Note that the retry has reached a call of an earlier try, which may be the one at which that try failed."""

@@ -140,7 +140,8 @@ TABLE = (
     # --- The earlier call's effect has been taken back or replaced.
     # The agent has booked, cancelled, and books again. A workflow does not match a model's call to such a step.
     Row(lambda it: it.fate is Fate.TAKEN_BACK, job=AFRESH.because(_REVERTED), chat=NEW, sub_agent=NEW),
-    # Support has refunded the payment, and its service would answer the key as if it had not.
+    # Support has refunded the payment, and its service would answer the key as if it had not. A model may insist on
+    # a new payment only for a new message, after an answered turn has heard of the first one.
     Row(lambda it: it.is_cancelled and not (it.is_news or it.is_retried), chat=QUESTION),
     Row(lambda it: it.is_cancelled, job=REFUSE.because(STILL_GONE), chat=REFUSE),
     # A try has set a status to "active" and then to "failed", so a replay of "active" would be untrue.
@@ -171,9 +172,11 @@ TABLE = (
     # Its effect may be gone. A new key could book twice, because `verify` may only be lagging.
     Row(lambda it: it.is_doubted and it.can_resend, workflow=RESEND, job=RESEND, chat=RESEND),
     Row(lambda it: it.is_doubted and it.sets_value, workflow=RESEND, job=RESEND),
+    # Without any key, only a new call can bring the rows back, so a model may insist.
     Row(lambda it: it.is_doubted and it.has_lost_rows, chat=QUESTION),
     Row(lambda it: it.is_doubted, workflow=REFUSE.because(_UNCOMMITTED), job=AFRESH, chat=REFUSE),
-    # It is only similar, as a booking with a new memo is, or a later call may have changed its effect.
+    # It is only similar, as a booking with a new memo is, or a later call may have changed its effect. A workflow has
+    # no cell, because it makes a similar call. `CallLog._mark_if_similar` then has an incident opened.
     Row(lambda it: not it.is_plain_repeat, job=AFRESH.because(OTHER_ARGUMENTS), chat=QUESTION, sub_agent=QUESTION),
     # Its result is missing or out of date.
     Row(lambda it: it.is_only_probed, workflow=FETCH, job=FETCH),
