@@ -26,7 +26,7 @@ from amends.kafka.ledger_cache.follower import LedgerFollower
 from amends.kafka.ledger_cache.tail_or_seek import SEEK_COST_RECORDS
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.settings import KafkaSettings
-from amends.local.servers.provision import start_kafka
+from amends.local.servers.kafka import start_kafka
 from bench.report import percentile
 
 MODES = ("none", "follow", "seek", "choose")

@@ -19,12 +19,11 @@ import json
 from pathlib import Path
 
 from amends.local.scenarios.processes import ScenarioProcesses
-from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics
+from amends.local.scenarios.run import own_topics
 from amends.local.scenarios.timeline import Timeline
 from amends.local.scenarios.trip import NO_TELEMETRY
 from amends.local.servers.provision import Servers, servers
 from amends.local.servers.readiness import wait_for
-from amends.local.supervision.components import ManagedProcesses
 from bench.report import Figures
 from bench.tools import LANE
 
@@ -34,7 +33,7 @@ RATIO_AIM = 1.2
 def measure_overhead(found: Servers, seconds: float) -> Figures:
     """Run `bench.protect.overhead` against a real processor on these servers."""
     with own_topics(found, Timeline(), (LANE,)) as run:
-        parts = ManagedProcesses({**run.environment, **LONGER_TIMEOUTS, **NO_TELEMETRY}, run.folder)
+        parts = run.make_processes(NO_TELEMETRY)
         lines: list[str] = []
         try:
             ScenarioProcesses(parts).start_processor()

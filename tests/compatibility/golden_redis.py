@@ -17,7 +17,7 @@ from redis import Redis
 from amends.compensators.core.idempotency_registry import ClaimGranted, ClaimRequest, Closing, State
 from amends.compensators.redis.client import connect
 from amends.compensators.redis.registry import RedisRegistry
-from amends.local.servers import start_redis
+from amends.local.servers.redis import start_redis
 from amends.schemas.facts import UndoStatus
 
 ATTEMPT = 3

@@ -24,8 +24,7 @@ from amends.compensators.redis.registry import RedisRegistry, connect, connect_c
 from amends.compensators.redis.server_check import RegistryUnusable
 from amends.compensators.service.startup import opened_registry
 from amends.compensators.settings import CompensatorSettings
-from amends.local.servers.provision import RedisServer
-from amends.local.servers.redis import find_redis_binary
+from amends.local.servers.redis import RedisServer, find_redis_binary
 from amends.local.supervision.child_process import free_port
 from amends.schemas.facts import UndoStatus
 

@@ -12,7 +12,7 @@ from tests.support.partition_ledger import contract_of
 
 from amends.kafka.admin.topics import create_topics
 from amends.kafka.settings import KafkaSettings
-from amends.local.servers.provision import KafkaServer
+from amends.local.servers.kafka import KafkaServer
 from amends.producers.callbacks.app import CallbackDoor
 from amends.producers.callbacks.bootstrap import settle_callback
 from amends.producers.execution.kafka_ledger import KafkaLedger

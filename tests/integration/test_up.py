@@ -21,8 +21,9 @@ from amends.common.config.dev_server import DevServer
 from amends.kafka.admin.cleanup import delete_topics
 from amends.kafka.admin.groups import describe_group
 from amends.kafka.settings import KafkaSettings
-from amends.local.servers import KafkaServer, start_redis
+from amends.local.servers.kafka import KafkaServer
 from amends.local.servers.readiness import answers
+from amends.local.servers.redis import start_redis
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import AMENDS, ManagedProcesses
 

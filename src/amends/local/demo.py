@@ -7,6 +7,8 @@ import os
 import signal
 import sys
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
 from typing import Annotated
 
 import typer
@@ -19,7 +21,7 @@ from amends.local.scenarios.definitions import DEMO_SCENARIOS, DemoScenario, ran
 from amends.local.scenarios.orchestrator import ScenarioResult
 from amends.local.scenarios.run import run_attached_scenario, run_scenario
 from amends.local.scenarios.timeline import Timeline
-from amends.local.servers.provision import servers
+from amends.local.servers.provision import Servers, servers
 from amends.local.story.audit import ServiceEffect
 from amends.local.supervision.console import console_port
 
@@ -31,6 +33,9 @@ REWIND = "rewind"
 SCENES = (*DEMO_SCENARIOS, trip.NAME, SQL, REWIND)
 NAMES = ", ".join(SCENES)
 DEFAULT = "killed"
+
+type Provider = AbstractContextManager[Servers]
+"""Starts Kafka and Redis when it is entered."""
 
 
 @app.callback(invoke_without_command=True)
@@ -88,23 +93,20 @@ def demo(
         raise typer.BadParameter(f"the scenario {scene} starts its own compensator and service: leave out --attach")
     # A shell starts background jobs with SIGINT ignored, which would leave the demo and its children running.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+    provider = servers(kafka=kafka, redis=redis, embedded=embedded)
     try:
         if scene == REWIND:
             attended = console or (os.isatty(0) and sys.stdout.isatty())
-            problems = run_rewind(console_port(port), attended, kafka=kafka, redis=redis, embedded=embedded)
+            problems = run_rewind(console_port(port), attended, provider)
         elif console:
-            problems = run_console(console_port(port), kafka=kafka, redis=redis, embedded=embedded)
+            problems = run_console(console_port(port), provider)
         elif scene == trip.NAME:
-            problems = run_trip(kafka=kafka, redis=redis, embedded=embedded)
+            problems = run_trip(provider)
         elif scene == SQL:
-            problems = run_sql(kafka=kafka, redis=redis, embedded=embedded)
+            problems = run_sql(provider)
         else:
             chosen = DEMO_SCENARIOS[scene or DEFAULT] if seed is None else random_kill_scenario(seed)
-            problems = (
-                run_attached(chosen, kafka=kafka)
-                if attach
-                else run(chosen, kafka=kafka, redis=redis, embedded=embedded)
-            )
+            problems = run_attached(chosen, kafka=kafka) if attach else run(chosen, provider)
     except ServerUnavailable as missing:
         typer.echo(str(missing), err=True)
         raise typer.Exit(2) from missing
@@ -112,53 +114,49 @@ def demo(
         raise typer.Exit(1)
 
 
-def run(
-    scene: DemoScenario, *, kafka: str | None = None, redis: str | None = None, embedded: bool = False
-) -> list[str]:
-    """Start the servers, run the scenario, print the report and return the problems found."""
-    timeline = Timeline(several=scene.orders > 1)
-    timeline.line(f"Scenario {scene.name}. {scene.title}\n")
-    with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
+@contextmanager
+def _begin(provider: Provider, title: str, *, several: bool = False) -> Iterator[tuple[Servers, Timeline]]:
+    """Print the title, and run the servers for the duration of a `with` block."""
+    timeline = Timeline(several=several)
+    timeline.line(f"{title}\n")
+    with provider as both:
         timeline.say("demo", str(both))
+        yield both, timeline
+
+
+def run(scene: DemoScenario, provider: Provider) -> list[str]:
+    """Start the servers, run the scenario, print the report and return the problems found."""
+    with _begin(provider, f"Scenario {scene.name}. {scene.title}", several=scene.orders > 1) as (both, timeline):
         ending = run_scenario(scene, both, timeline)
     print_report(ending, timeline)
     return ending.problems
 
 
-def run_trip(*, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:
+def run_trip(provider: Provider) -> list[str]:
     """Start the servers, run the `trip` scenario, print the report and return the problems found."""
     trip.require_langchain()
-    timeline = Timeline()
-    timeline.line(f"Scenario {trip.NAME}. {trip.TITLE}\n")
-    with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
-        timeline.say("demo", str(both))
+    with _begin(provider, f"Scenario {trip.NAME}. {trip.TITLE}") as (both, timeline):
         ending = trip.run_trip(both, timeline)
     _print_outcome(ending, timeline)
     return ending.problems
 
 
-def run_sql(*, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:
+def run_sql(provider: Provider) -> list[str]:
     """Start the servers, run the `sql` scenario, print the report and return the problems found."""
     _require_psycopg(SQL)
     from amends.local.scenarios import sql
 
-    timeline = Timeline()
-    timeline.line(f"Scenario {SQL}. {sql.TITLE}\n")
-    with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
-        timeline.say("demo", str(both))
+    with _begin(provider, f"Scenario {SQL}. {sql.TITLE}") as (both, timeline):
         return sql.run_sql(both, timeline)
 
 
-def run_rewind(port: int, attended: bool, *, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:
+def run_rewind(port: int, attended: bool, provider: Provider) -> list[str]:
     """Start the servers, run the `rewind` scenario, print the report and return the problems found."""
     _require_psycopg(REWIND)
     from amends.local.scenarios import rewind
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    timeline = Timeline()
-    timeline.line(f"Scenario {REWIND}. {rewind.TITLE}\n")
-    with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
-        timeline.say("demo", str(both))
+    with _begin(provider, f"Scenario {REWIND}. {rewind.TITLE}") as (both, timeline):
         return rewind.run_rewind(both, timeline, port, attended=attended)
 
 
@@ -167,13 +165,10 @@ def _require_psycopg(scene: str) -> None:
         raise ServerUnavailable(f"the scenario {scene} needs the `postgres` extra: {install_command('postgres')}")
 
 
-def run_console(port: int, *, kafka: str | None, redis: str | None, embedded: bool) -> list[str]:
+def run_console(port: int, provider: Provider) -> list[str]:
     """Start the servers, create the outage, run the console until interrupted and return the problems found."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    timeline = Timeline()
-    timeline.line(f"{outage.TITLE}\n")
-    with servers(kafka=kafka, redis=redis, embedded=embedded) as both:
-        timeline.say("demo", str(both))
+    with _begin(provider, outage.TITLE) as (both, timeline):
         ending = outage.run_outage(both, timeline, port)
     _print_outcome(ending, timeline)
     return ending.problems

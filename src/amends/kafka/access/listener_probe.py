@@ -127,10 +127,10 @@ def _mechanisms(connection: socket.socket) -> tuple[str, ...]:
     body = struct.pack(">hhih", SASL_HANDSHAKE, SASL_HANDSHAKE_VERSION, 1, len(client)) + client
     body += struct.pack(">h", len(mechanism)) + mechanism
     connection.sendall(struct.pack(">i", len(body)) + body)
-    (size,) = struct.unpack(">i", _receive_exactly(connection, 4))
+    (size,) = struct.unpack(">i", receive_exactly(connection, 4))
     if not 10 <= size <= ANSWER_BYTES_MAX:
         raise ConnectionError("the response is not from a Kafka broker")
-    answer = _receive_exactly(connection, size)
+    answer = receive_exactly(connection, size)
     _correlation, _error, count = struct.unpack_from(">ihi", answer)
     found = []
     at = 10
@@ -141,7 +141,8 @@ def _mechanisms(connection: socket.socket) -> tuple[str, ...]:
     return tuple(sorted(found))
 
 
-def _receive_exactly(connection: socket.socket, size: int) -> bytes:
+def receive_exactly(connection: socket.socket, size: int) -> bytes:
+    """Read `size` bytes. Raises ConnectionError if the connection is closed before."""
     received = b""
     while len(received) < size:
         part = connection.recv(size - len(received))

@@ -18,8 +18,10 @@ from amends.local.dev_server.ownership import foreign_ledger, identify_ledger, r
 from amends.local.dev_server.project import KnownLedger, Project
 from amends.local.dev_server.terminal import say
 from amends.local.errors import ServerUnavailable
-from amends.local.servers import Servers, start_kafka, start_redis
+from amends.local.servers.kafka import start_kafka
+from amends.local.servers.provision import Servers
 from amends.local.servers.readiness import wait_for
+from amends.local.servers.redis import start_redis
 from amends.local.supervision.child_process import claim_port, free_port
 from amends.local.supervision.components import environment, make_topics
 from amends.schemas.text import shell_word
@@ -71,7 +73,7 @@ def started_servers(project: Project, options: ServerOptions) -> Iterator[Server
 def keep_port(project: Project, server: str, first: int | None = None) -> int:
     """Return the port that `server` had last time. If it had none or that one is taken, use `first` or another."""
     last = project.state.ports.get(server)
-    if last is not None and wait_for(lambda: claim_port(last), alive=lambda: True, deadline_ms=PORT_RELEASE_MS):
+    if last is not None and wait_for(lambda: claim_port(last), deadline_ms=PORT_RELEASE_MS):
         return last
     port = project.state.ports[server] = first if first and claim_port(first) else free_port()
     if last is not None:

@@ -36,11 +36,11 @@ class Line:
 class Narrator:
     """Describes records as they arrive, and remembers the phases, incidents and dead letters seen so far."""
 
-    echoes: dict[str, WorkflowEcho] = field(default_factory=dict[str, WorkflowEcho])
-    incidents: dict[str, Incident] = field(default_factory=dict[str, Incident])
-    dead_letters: list[DeadLetter] = field(default_factory=list[DeadLetter])
-    step_tools: dict[str, str] = field(default_factory=dict[str, str])
-    seen: set[object] = field(default_factory=set[object])
+    echoes: dict[str, WorkflowEcho] = field(default_factory=dict)
+    incidents: dict[str, Incident] = field(default_factory=dict)
+    dead_letters: list[DeadLetter] = field(default_factory=list)
+    step_tools: dict[str, str] = field(default_factory=dict)
+    seen: set[object] = field(default_factory=set)
 
     def see(self, record: Record) -> Line | None:
         """Apply a record from any amends topic, and return a timeline line if the record deserves one."""

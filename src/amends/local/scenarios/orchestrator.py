@@ -9,7 +9,6 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from amends.kafka.settings import KafkaSettings
-from amends.local.errors import ServerUnavailable
 from amends.local.scenarios.definitions import BY_NAME, SERVICES, AgentExit, AgentOutcome, DemoScenario, RemoteCall
 from amends.local.scenarios.event_text import Line, Narrator
 from amends.local.scenarios.processes import ScenarioProcesses
@@ -30,9 +29,9 @@ ENDS = {0: AgentExit.DONE, FAILED: AgentExit.FAILED, GAVE_UP: AgentExit.GAVE_UP}
 class ScenarioResult:
     """A scenario's result: the problems found, and the services' effects before and after compensation."""
 
-    problems: list[str] = field(default_factory=list[str])
-    before: list[ServiceEffect] = field(default_factory=list[ServiceEffect])
-    after: list[ServiceEffect] = field(default_factory=list[ServiceEffect])
+    problems: list[str] = field(default_factory=list)
+    before: list[ServiceEffect] = field(default_factory=list)
+    after: list[ServiceEffect] = field(default_factory=list)
     narrator: Narrator = field(default_factory=Narrator)
 
 
@@ -89,7 +88,7 @@ class ScenarioRun:
         method = payment_method(self.services)
         self.agents_began_s = time.monotonic()
         for order in self.orders:
-            says = functools.partial(self._agent_says, order)
+            says = functools.partial(self.timeline.say, "agent", workflow_id=order)
             agent = self.processes.start_agent(order, method, mail=self.scene.mail, on_line=says)
             self.timeline.say("demo", f"started the agent (pid {agent.pid})", order)
 
@@ -103,9 +102,6 @@ class ScenarioRun:
         self.timeline.say("demo", f"started {running}")
         self.processes.wait_until_ready()
 
-    def _agent_says(self, order: str, line: str) -> None:
-        self.timeline.say("agent", line, order)
-
     # --- while the scenario runs -------------------------------------------------------------------------------------
 
     def _watch(self) -> None:
@@ -115,7 +111,7 @@ class ScenarioRun:
             self._kill_held_callers()
             self._kill_processors()
             self._look_at_agents()
-            self._look_at_parts()
+            self.processes.require_running(self.listener)
             if len(self.agent_outcomes) == len(self.orders) and self._is_over():
                 return
             time.sleep(LOOK_EVERY_S)
@@ -194,12 +190,6 @@ class ScenarioRun:
             # up, the demo has shown nothing.
             if code not in ENDS or (code == GAVE_UP and len(self.orders) == 1):
                 self.ending.problems.append(f"the agent of {order} exited with code {code}:\n{agent.log_tail()}")
-
-    def _look_at_parts(self) -> None:
-        for part in self.processes.dead():
-            raise ServerUnavailable(f"{part.name} exited with code {part.child.exit_code}:\n{part.log_tail()}")
-        if self.listener.failure is not None:
-            raise self.listener.failure
 
     def _print_line(self, line: Line) -> None:
         self.timeline.say(line.who, line.what, line.workflow_id)

@@ -5,10 +5,9 @@ from __future__ import annotations
 import contextlib
 import time
 
-from amends.local.errors import ServerUnavailable
 from amends.local.scenarios.orchestrator import ScenarioResult
-from amends.local.scenarios.processes import ScenarioProcesses, require_alive, wait_while_running
-from amends.local.scenarios.run import LONGER_TIMEOUTS, RunSetup, own_topics
+from amends.local.scenarios.processes import ScenarioProcesses, require_alive, wait_for_agent, wait_while_running
+from amends.local.scenarios.run import RunSetup, own_topics
 from amends.local.scenarios.services import DemoServices, demo_services, payment_method
 from amends.local.scenarios.timeline import Timeline
 from amends.local.scenarios.topic_listener import TopicListener
@@ -31,9 +30,7 @@ NO_BREAKER = {"AMENDS_PROCESSOR__BREAKER_FAILURES": "0"}
 def run_outage(servers: Servers, timeline: Timeline, port: int) -> ScenarioResult:
     """Create the outage and keep the console running until Ctrl-C. Leaves no processes or files behind."""
     with own_topics(servers, timeline, (outage.LANE,)) as run, demo_services() as outside:
-        parts = ManagedProcesses(
-            {**run.environment, **outside.environment, **LONGER_TIMEOUTS, **NO_BREAKER}, run.folder
-        )
+        parts = run.make_processes({**outside.environment, **NO_BREAKER})
         try:
             processes = ScenarioProcesses(parts)
             console, url = start_console(parts, port)
@@ -76,9 +73,7 @@ def _create_outage(
     listener.start()
     try:
         agent = parts.python("agent", outage.__name__, payment_method(outside))
-        wait_while_running(lambda: not agent.child.alive, running, "the agent did not finish")
-        if agent.child.exit_code:
-            raise ServerUnavailable(f"the agent exited with code {agent.child.exit_code}:\n{agent.log_tail()}")
+        wait_for_agent(agent, running)
         timeline.say("agent", f"{outage.PAID} orders succeeded, and {outage.STUCK} failed after the charge")
         wait_while_running(
             lambda: listener.ask(lambda narrator: len(narrator.dead_letters)) >= outage.STUCK,

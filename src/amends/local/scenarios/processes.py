@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 
 from amends.local.errors import ServerUnavailable
+from amends.local.scenarios.topic_listener import TopicListener
 from amends.local.servers.readiness import answers, wait_for
 from amends.local.story.tools import LANES
 from amends.local.supervision.child_process import free_port
@@ -64,9 +65,11 @@ class ScenarioProcesses:
         """Return the order that this agent process handles, or "" if the process is not an agent."""
         return next((order for order, agent in self.agents.items() if agent is part), "")
 
-    def dead(self) -> list[ManagedProcess]:
-        """Return the processors and compensators that exited unexpectedly."""
-        return [part for part in (*self.processors, *self.compensators) if not part.child.alive]
+    def require_running(self, listener: TopicListener) -> None:
+        """Raise ServerUnavailable if a processor or compensator has exited, or the listener's error if it failed."""
+        require_alive([*self.processors, *self.compensators])
+        if listener.failure is not None:
+            raise listener.failure
 
     def stop(self) -> None:
         """Stop all running processes."""
@@ -78,6 +81,13 @@ def wait_while_running(ready: Callable[[], bool], running: Sequence[ManagedProce
     if not wait_for(ready, alive=lambda: all(part.child.alive for part in running), deadline_ms=WAIT_DEADLINE_MS):
         require_alive(running)
         raise ServerUnavailable(f"{failure} within {WAIT_DEADLINE_MS // 1000} s")
+
+
+def wait_for_agent(agent: ManagedProcess, running: Sequence[ManagedProcess]) -> None:
+    """Block until the agent has finished. Raises ServerUnavailable if it fails, or if another process exits."""
+    wait_while_running(lambda: not agent.child.alive, running, "the agent did not finish")
+    if agent.child.exit_code:
+        raise ServerUnavailable(f"the agent exited with code {agent.child.exit_code}:\n{agent.log_tail()}")
 
 
 def require_alive(running: Sequence[ManagedProcess]) -> None:

@@ -18,8 +18,8 @@ from amends.integrations.postgres.installation import Options, build_install
 from amends.integrations.postgres.settings import URL
 from amends.local.errors import ServerUnavailable
 from amends.local.scenarios import sql
-from amends.local.scenarios.processes import ScenarioProcesses, require_alive, wait_while_running
-from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics
+from amends.local.scenarios.processes import ScenarioProcesses, require_alive, wait_for_agent, wait_while_running
+from amends.local.scenarios.run import own_topics
 from amends.local.scenarios.services import DemoServices, demo_services, payment_method
 from amends.local.scenarios.timeline import Timeline
 from amends.local.servers.provision import Servers
@@ -98,7 +98,7 @@ def run_rewind(servers: Servers, timeline: Timeline, port: int, *, attended: boo
     ):
         billing = Billing(services, database, control)
         _create_tables(billing)
-        parts = ManagedProcesses({**run.environment, **services.environment, **LONGER_TIMEOUTS, URL: url}, run.folder)
+        parts = run.make_processes({**services.environment, URL: url})
         try:
             processes = ScenarioProcesses(parts)
             console = SupervisedConsole(parts, port, timeline)
@@ -159,9 +159,7 @@ def _run_agent(
 ) -> None:
     process = parts.python("agent", agent.__name__, *arguments)
     timeline.say("agent", f"renews {2 * EACH} subscriptions: each is a charge and a transaction on three tables")
-    wait_while_running(lambda: not process.child.alive, running, "the agent did not finish")
-    if process.child.exit_code:
-        raise ServerUnavailable(f"the agent exited with code {process.child.exit_code}:\n{process.log_tail()}")
+    wait_for_agent(process, running)
     timeline.say("agent", f"{GOOD_RELEASE} charged {EACH} customers whose renewal was due")
     timeline.say("agent", f"{BAD_RELEASE} charged {EACH} customers who had cancelled, and made them active again")
 

@@ -37,20 +37,20 @@ class RunSetup:
     environment: Mapping[str, str]
     folder: Path
 
+    def make_processes(self, variables: Mapping[str, str]) -> ManagedProcesses:
+        """Return an empty set of this run's processes, which also get these environment variables."""
+        return ManagedProcesses({**self.environment, **LONGER_TIMEOUTS, **variables}, self.folder)
 
-def run_scenario(
-    scene: DemoScenario, servers: Servers, timeline: Timeline, *, replication_factor: int = 1
-) -> ScenarioResult:
+
+def run_scenario(scene: DemoScenario, servers: Servers, timeline: Timeline) -> ScenarioResult:
     """Run one scenario on these servers, under a unique topic prefix. Leaves no processes or files behind."""
-    with own_topics(servers, timeline, LANES, replication_factor) as run, demo_services() as outside:
-        parts = ManagedProcesses({**run.environment, **outside.environment, **LONGER_TIMEOUTS}, run.folder)
+    with own_topics(servers, timeline, LANES) as run, demo_services() as outside:
+        parts = run.make_processes(outside.environment)
         return ScenarioRun(scene, run.settings, outside, parts, timeline, run.id).run()
 
 
 @contextlib.contextmanager
-def own_topics(
-    servers: Servers, timeline: Timeline, lanes: tuple[str, ...], replication_factor: int = 1
-) -> Iterator[RunSetup]:
+def own_topics(servers: Servers, timeline: Timeline, lanes: tuple[str, ...]) -> Iterator[RunSetup]:
     """Create topics under a unique prefix and a folder, and remove them after the `with` block."""
     folder = make_folder("demo")
     run_id = _run_id()
@@ -59,13 +59,16 @@ def own_topics(
         topic_prefix=f"amends-demo-{run_id}",
         lanes=lanes,
         partitions=4,
-        replication_factor=replication_factor,
+        replication_factor=1,
     )
+    # On shared servers, the run needs a group, transactional ids and Redis keys of its own.
+    names = {
+        "AMENDS_PROCESSOR__APPLICATION_ID": settings.topic_prefix,
+        "AMENDS_COMPENSATOR__REGISTRY_PREFIX": settings.topic_prefix,
+    }
     try:
         make_topics(settings)
-        yield RunSetup(
-            run_id, settings, {**environment(settings, servers.redis.url), **_unique_names(settings)}, folder
-        )
+        yield RunSetup(run_id, settings, environment(settings, servers.redis.url) | names, folder)
     finally:
         remove_folder(folder)
         if servers.kafka.kind == "given":
@@ -88,20 +91,6 @@ def running_components(
     finally:
         processes.stop()
         listener.stop()
-
-
-def require_running(processes: ScenarioProcesses, listener: TopicListener) -> None:
-    """Raise ServerUnavailable if a component has exited, or the listener's error if it has failed."""
-    for part in processes.dead():
-        raise ServerUnavailable(f"{part.name} exited with code {part.child.exit_code}:\n{part.log_tail()}")
-    if listener.failure is not None:
-        raise listener.failure
-
-
-def _unique_names(settings: KafkaSettings) -> dict[str, str]:
-    """Return settings that give this run its own group, transactional ids and Redis keys on shared servers."""
-    prefix = settings.topic_prefix
-    return {"AMENDS_PROCESSOR__APPLICATION_ID": prefix, "AMENDS_COMPENSATOR__REGISTRY_PREFIX": prefix}
 
 
 def _clear_up(settings: KafkaSettings, timeline: Timeline) -> None:

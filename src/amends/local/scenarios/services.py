@@ -6,10 +6,10 @@ The payment service, its fault proxy, the warehouse and the carrier each run in 
 from __future__ import annotations
 
 import contextlib
-import functools
 import sys
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -32,7 +32,6 @@ class DemoServices:
     """The example services of one run, with methods to inject faults and read their effects."""
 
     addresses: Addresses
-    children: list[Child] = field(default_factory=list[Child])
 
     @property
     def environment(self) -> Mapping[str, str]:
@@ -68,26 +67,16 @@ def demo_services() -> Iterator[DemoServices]:
     """Run the services for the duration of a `with` block. Raises ServerUnavailable if one does not start."""
     folder = make_folder("story")
     stripe, gate, warehouse, shipping = (free_port() for _ in range(4))
-    python = [sys.executable, "-m"]
-    upstream = f"http://127.0.0.1:{stripe}"
     commands = {
-        stripe: [*python, "amends.local.story.payments", str(stripe)],
-        gate: [*python, "amends.local.story.gate", "--port", str(gate), "--upstream", upstream],
-        warehouse: [*python, *_service("warehouse", warehouse, str(folder))],
-        shipping: [*python, *_service("shipping", shipping, str(folder))],
+        stripe: ["amends.local.story.payments", str(stripe)],
+        gate: ["amends.local.story.gate", "--port", str(gate), "--upstream", f"http://127.0.0.1:{stripe}"],
+        warehouse: _service("warehouse", warehouse, folder),
+        shipping: _service("shipping", shipping, folder),
     }
-    started = DemoServices(Addresses(*(f"http://127.0.0.1:{port}" for port in (gate, warehouse, shipping))))
     try:
-        for command in commands.values():
-            started.children.append(Child(command, folder=folder))
-        for (port, command), child in zip(commands.items(), started.children, strict=True):
-            ready = functools.partial(answers if port == stripe else _healthy, port)
-            if not wait_for(ready, alive=functools.partial(_runs, child), deadline_ms=START_DEADLINE_MS):
-                raise ServerUnavailable(f"a demo service did not start: {' '.join(command)}")
-        yield started
+        with _running(commands, folder, lambda port: answers(port) if port == stripe else _healthy(port)):
+            yield DemoServices(Addresses(*(f"http://127.0.0.1:{port}" for port in (gate, warehouse, shipping))))
     finally:
-        for child in started.children:
-            child.stop(2_000)
         remove_folder(folder)
 
 
@@ -95,17 +84,28 @@ def demo_services() -> Iterator[DemoServices]:
 def booking_service(folder: Path) -> Iterator[str]:
     """Run the travel service for the duration of a `with` block, and yield its URL. Raises ServerUnavailable."""
     port = free_port()
-    command = [sys.executable, "-m", *_service("bookings", port, str(folder))]
-    child = Child(command, folder=folder)
-    try:
-        if not wait_for(lambda: _healthy(port), alive=lambda: child.alive, deadline_ms=START_DEADLINE_MS):
-            raise ServerUnavailable(f"a demo service did not start: {' '.join(command)}")
+    with _running({port: _service("bookings", port, folder)}, folder, _healthy):
         yield f"http://127.0.0.1:{port}"
+
+
+@contextlib.contextmanager
+def _running(modules: Mapping[int, list[str]], folder: Path, is_ready: Callable[[int], bool]) -> Iterator[None]:
+    """Run a Python module with its arguments for each port, and wait until all are ready."""
+    started = []
+    try:
+        for port, arguments in modules.items():
+            command = [sys.executable, "-m", *arguments]
+            started.append((port, command, Child(command, folder=folder)))
+        for port, command, child in started:
+            if not wait_for(partial(is_ready, port), alive=partial(_runs, child), deadline_ms=START_DEADLINE_MS):
+                raise ServerUnavailable(f"a demo service did not start: {' '.join(command)}")
+        yield
     finally:
-        child.stop(2_000)
+        for _, _, child in started:
+            child.stop(2_000)
 
 
-def _service(name: str, port: int, folder: str) -> list[str]:
+def _service(name: str, port: int, folder: Path) -> list[str]:
     return [f"amends.local.story.{name}", "--port", str(port), "--database", f"{folder}/{name}.sqlite"]
 
 

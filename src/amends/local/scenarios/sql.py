@@ -14,14 +14,13 @@ from dataclasses import dataclass
 from amends.integrations.postgres.database import Database, connect
 from amends.integrations.postgres.installation import Options, build_install
 from amends.integrations.postgres.settings import URL
-from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics, require_running, running_components
+from amends.local.scenarios.run import own_topics, running_components
 from amends.local.scenarios.timeline import Timeline
 from amends.local.servers.postgres import start_postgres
 from amends.local.servers.provision import Servers
 from amends.local.servers.readiness import wait_for
 from amends.local.story.shop import agent as shop_agent
 from amends.local.story.shop import tables
-from amends.local.supervision.components import ManagedProcesses
 
 TITLE = (
     "An agent runs an UPDATE without its WHERE clause and a DELETE that cascades, and is then killed.\n"
@@ -119,7 +118,7 @@ def _run_agent(servers: Servers, timeline: Timeline, url: str, checkout: Checkou
 
     with own_topics(servers, timeline, (LANE,)) as run:
         sale = f"sale-{run.id}"
-        parts = ManagedProcesses({**run.environment, **LONGER_TIMEOUTS, URL: url}, run.folder)
+        parts = run.make_processes({URL: url})
         with running_components(run.settings, parts, timeline, "postgres") as (processes, listener):
             agent = parts.python("agent", shop_agent.__name__, sale, url, on_line=on_line)
             timeline.say("demo", f"started the agent (pid {agent.pid})")
@@ -134,11 +133,11 @@ def _run_agent(servers: Servers, timeline: Timeline, url: str, checkout: Checkou
             problems = [] if is_damaged else ["the tables did not show the agent's writes when it was killed"]
 
             def is_over() -> bool:
-                require_running(processes, listener)
+                processes.require_running(listener)
                 checkout.keep_selling()
                 return listener.ask(lambda narrator: narrator.settled(sale))
 
-            if not wait_for(is_over, alive=lambda: True, deadline_ms=DEADLINE_MS):
+            if not wait_for(is_over, deadline_ms=DEADLINE_MS):
                 problems.append(f"not finished after {DEADLINE_MS // 1000} s")
         incidents = listener.ask(lambda narrator: narrator.open_incidents(sale))
     return problems + [f"unexpected incident: {each.summary}\n{each.detail}" for each in incidents]

@@ -7,7 +7,7 @@ import importlib.util
 from amends.common.extras import install_command
 from amends.local.errors import ServerUnavailable
 from amends.local.scenarios.orchestrator import ScenarioResult
-from amends.local.scenarios.run import LONGER_TIMEOUTS, own_topics, require_running, running_components
+from amends.local.scenarios.run import own_topics, running_components
 from amends.local.scenarios.services import booking_service
 from amends.local.scenarios.timeline import Timeline
 from amends.local.servers.provision import Servers
@@ -15,7 +15,6 @@ from amends.local.servers.readiness import wait_for
 from amends.local.story.audit import ServiceEffect, audit_effects, read_history_effects
 from amends.local.story.bookings import URL_VARIABLE
 from amends.local.story.trip_contracts import LANE
-from amends.local.supervision.components import ManagedProcesses
 
 NAME = "trip"
 TITLE = (
@@ -39,7 +38,7 @@ def run_trip(servers: Servers, timeline: Timeline) -> ScenarioResult:
     """Run the scenario on these servers, under a unique topic prefix. Leaves no processes or files behind."""
     with own_topics(servers, timeline, (LANE,)) as run, booking_service(run.folder) as url:
         trip = f"trip-{run.id}"
-        parts = ManagedProcesses({**run.environment, **LONGER_TIMEOUTS, **NO_TELEMETRY, URL_VARIABLE: url}, run.folder)
+        parts = run.make_processes({**NO_TELEMETRY, URL_VARIABLE: url})
         with running_components(run.settings, parts, timeline, CONTRACTS) as (processes, listener):
             agent = parts.python(
                 "agent", "amends.local.story.trip_agent", trip, on_line=lambda line: timeline.say("agent", line)
@@ -47,12 +46,12 @@ def run_trip(servers: Servers, timeline: Timeline) -> ScenarioResult:
             timeline.say("demo", f"started the agent (pid {agent.pid})")
 
             def is_over() -> bool:
-                require_running(processes, listener)
+                processes.require_running(listener)
                 code = agent.child.exit_code
                 return code is not None and (code != 0 or listener.ask(lambda narrator: narrator.settled(trip)))
 
             problems = []
-            if not wait_for(is_over, alive=lambda: True, deadline_ms=DEADLINE_MS):
+            if not wait_for(is_over, deadline_ms=DEADLINE_MS):
                 problems.append(f"not finished after {DEADLINE_MS // 1000} s")
             elif agent.child.exit_code:
                 problems.append(f"the agent exited with code {agent.child.exit_code}:\n{agent.log_tail()}")

@@ -44,11 +44,6 @@ def cache_folder() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute() / "amends"
 
 
-def why_no_downloads() -> str | None:
-    """Return why nothing can be downloaded even with a network, or None."""
-    return None if importlib.util.find_spec("rattler") else f"downloading needs an extra: {install_command('up')}"
-
-
 def download_program(download: Download, program: str, cache: Path | None = None) -> Path:
     """Return the path of one of a download's programs, such as "bin/mvn". Raises ServerUnavailable."""
     folder = (cache or cache_folder()) / download.folder_name
@@ -103,8 +98,10 @@ def _report(line: str) -> None:
 
 
 def _install(download: Download, target: Path, final: Path) -> None:
-    if reason := why_no_downloads():
-        raise ServerUnavailable(f"Cannot download {download.title}: {reason}")
+    if not importlib.util.find_spec("rattler"):
+        raise ServerUnavailable(
+            f"Cannot download {download.title}: downloading needs an extra: {install_command('up')}"
+        )
     outcome: Future[None] = Future()
 
     def run() -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import os
-import shutil
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from importlib import resources
@@ -12,8 +11,8 @@ from pathlib import Path
 from typing import Literal
 
 from amends.local.errors import ServerUnavailable
-from amends.local.servers.downloads import cache_folder, fill_once, why_no_downloads
-from amends.local.servers.java import find_installed_java, find_java, run_maven, run_tool
+from amends.local.servers.downloads import cache_folder, fill_once
+from amends.local.servers.java import find_java, run_maven, run_tool
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,14 +50,6 @@ class BrokerSetup:
 
 USUAL = BrokerSetup()
 LOG_ONLY_ERRORS = "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"
-
-
-def why_not() -> str | None:
-    """Return why Apache Kafka can't be started here, or None if it can (it may still have to be downloaded)."""
-    reason = why_no_downloads()
-    if reason is None or (find_installed_java() and (_cache_folder().is_dir() or shutil.which("mvn"))):
-        return None
-    return f"Java 17 or Maven is missing, and {reason}"
 
 
 def resolve(*, downloaded: bool = False) -> ApacheKafka:

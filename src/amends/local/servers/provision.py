@@ -5,13 +5,10 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 
-from amends.local.errors import ServerUnavailable
-from amends.local.servers.kafka import KafkaServer, Preference, start_kafka
+from amends.local.servers.kafka import KafkaServer, start_kafka
+from amends.local.servers.launch import Preference
 from amends.local.servers.redis import RedisServer, start_redis
-
-__all__ = ["KafkaServer", "RedisServer", "ServerUnavailable", "Servers", "servers", "start_kafka", "start_redis"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,17 +31,16 @@ def servers(
     redis: str | None = None,
     embedded: bool = False,
     quick_start: bool = True,
-    data_dir: Path | None = None,
 ) -> Iterator[Servers]:
     """Provide Kafka and Redis for the duration of a `with` block.
 
     A server that is not given is started, and afterwards stopped and its data removed. `embedded` selects the
-    downloaded Java and Valkey even if others are installed. `data_dir` keeps Kafka's data. Raises ServerUnavailable.
+    downloaded Java and Valkey even if others are installed. Raises ServerUnavailable.
     """
+    preference: Preference = "embedded" if embedded else "any"
     with contextlib.ExitStack() as stack:
-        registry = start_redis(redis, preference="embedded" if embedded else "any")
+        registry = start_redis(redis, preference=preference)
         stack.callback(registry.stop)
-        preference: Preference = "embedded" if embedded else "any"
-        broker = start_kafka(kafka, preference=preference, data_dir=data_dir, quick_start=quick_start)
+        broker = start_kafka(kafka, preference=preference, quick_start=quick_start)
         stack.callback(broker.stop)
         yield Servers(broker, registry)

@@ -5,6 +5,7 @@ Each service keeps a history, which shows how often each effect was created and 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
@@ -23,13 +24,7 @@ MADE: Mapping[str, Kind] = {
     "flight booked": "flight",
     "hotel booked": "hotel",
 }
-UNMADE: Mapping[str, Kind] = {
-    "stock released": "reservation",
-    "label voided": "label",
-    "order cancelled": "order",
-    "flight cancelled": "flight",
-    "hotel cancelled": "hotel",
-}
+UNMADE = ("stock released", "label voided", "order cancelled", "flight cancelled", "hotel cancelled")
 STRIPE_TOKEN = "sk_test_amends"  # noqa: S105 - localstripe accepts any token of this form
 
 
@@ -63,8 +58,8 @@ class Addresses:
 
 def read_service_effects(addresses: Addresses) -> list[ServiceEffect]:
     """Return every effect ever created, by service and then oldest first. Raises remote.Unavailable."""
-    histories = [call("GET", f"{base}/history") for base in (addresses.warehouse, addresses.shipping)]
-    return [*_charges(addresses.payments), *_things([entry for history in histories for entry in history])]
+    others = read_history_effects(addresses.warehouse) + read_history_effects(addresses.shipping)
+    return _charges(addresses.payments) + others
 
 
 def read_history_effects(base: str) -> list[ServiceEffect]:
@@ -114,17 +109,16 @@ def _wrong(thing: ServiceEffect, wanted: ExpectedState | None) -> str | None:
 
 def _charges(base: str) -> list[ServiceEffect]:
     """Return the payment service's charges, with how often each was refunded."""
-    refunded: dict[str, int] = {}
+    refunded = Counter[str]()
     for refund in _stripe_list(f"{base}/v1/refunds"):
-        intent = str(refund["payment_intent"])
-        refunded[intent] = refunded.get(intent, 0) + int(refund["amount"])
+        refunded[str(refund["payment_intent"])] += int(refund["amount"])
     charges = []
     for intent in reversed(_stripe_list(f"{base}/v1/payment_intents")):
         if intent["status"] != "succeeded":
             continue
         identity = str(intent["id"])
         amount = int(intent["amount"])
-        back = refunded.get(str(intent["id"]), 0)
+        back = refunded[identity]
         times = -(-back // amount)
         detail = f"{amount / 100:.2f} charged, {back / 100:.2f} refunded"
         charges.append(ServiceEffect("charge", identity, str(intent["metadata"].get("order", "?")), times, detail))
@@ -144,9 +138,6 @@ def _stripe_list(url: str) -> list[dict[str, Any]]:
 
 
 def _things(history: list[dict[str, Any]]) -> list[ServiceEffect]:
-    undone: dict[str, int] = {}
-    for entry in history:
-        if entry["effect"] in UNMADE:
-            undone[entry["id"]] = undone.get(entry["id"], 0) + 1
+    undone = Counter(entry["id"] for entry in history if entry["effect"] in UNMADE)
     made = [entry for entry in history if entry["effect"] in MADE]
-    return [ServiceEffect(MADE[one["effect"]], one["id"], one["order_id"], undone.get(one["id"], 0)) for one in made]
+    return [ServiceEffect(MADE[one["effect"]], one["id"], one["order_id"], undone[one["id"]]) for one in made]

@@ -6,9 +6,7 @@ again with a *new* key refunds the booking again, which the history shows.
 
 from __future__ import annotations
 
-import uuid
-
-from amends.local.story.http_service import Reply, Request, Routes, run
+from amends.local.story.http_service import Reply, Request, Routes, new_id, run
 
 URL_VARIABLE = "STORY_BOOKINGS_URL"
 SCHEMA = """
@@ -21,14 +19,14 @@ def book(request: Request) -> Reply:
     trip, kind, city, reference = (str(request.body[name]) for name in ("trip", "kind", "city", "reference"))
     if kind not in ("flight", "hotel"):
         return Reply(409, {"error": f"no {kind}s left in {city}"})
-    identity = f"bkg_{uuid.uuid4().hex[:12]}"
+    identity = new_id("bkg")
     request.database.execute("INSERT INTO bookings VALUES (?, ?, ?, ?, ?)", (identity, trip, kind, city, reference))
     request.record(f"{kind} booked", identity, trip)
     return Reply(201, {"id": identity})
 
 
 def cancel(request: Request) -> Reply:
-    found = request.database.execute("SELECT * FROM bookings WHERE id = ?", request.parts).fetchone()
+    found = request.find("bookings")
     if found is None:
         return Reply(404, {"error": f"no booking {request.parts[0]}"})
     request.record(f"{found['kind']} cancelled", found["id"], found["trip"])

@@ -15,9 +15,8 @@ from typing import ClassVar
 from urllib.parse import urlsplit
 
 from amends.local.story.faults import LOOPBACK, FaultSwitches, HeldCall
-from amends.local.story.http_service import QuietHandler, QuietServer, Reply, serve, switch_reply
+from amends.local.story.http_service import HOP_HEADERS, QuietHandler, QuietServer, Reply, serve, switch_reply
 
-HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length", "host", "date", "server"})
 Answer = tuple[int, list[tuple[str, str]], bytes]
 """Status, headers, body."""
 SWITCH_PATHS = frozenset({"/healthz", "/faults", "/held"})
@@ -31,13 +30,9 @@ def payment_call_pattern(method: str, path: str) -> str:
 
 
 class ForwardingHandler(QuietHandler):
-    """A request handler that can forward a request to `target` (host:port) and relay the response."""
+    """A request handler that can forward a request to `target` (host:port)."""
 
     target: ClassVar[str]
-
-    def content(self) -> bytes:
-        """Read the request body. Call this only once per request."""
-        return self.rfile.read(int(self.headers.get("Content-Length") or 0))
 
     def pass_on(self, method: str, content: bytes) -> Answer:
         """Forward the request and return the service's response."""
@@ -50,23 +45,10 @@ class ForwardingHandler(QuietHandler):
         finally:
             connection.close()
 
-    def send(self, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
-        """Send a response to the caller."""
-        self.send_response(status)
-        for name, value in headers:
-            if name.lower() not in HOP_HEADERS:
-                self.send_header(name, value)
-        self.send_header("Content-Length", str(len(body)))
-        self.end_headers()
-        self.wfile.write(body)
-        self.wfile.flush()
 
-
-def make_fault_proxy(
-    upstream: str, port: int = 0, faults: FaultSwitches | None = None, *, host: str = LOOPBACK
-) -> ThreadingHTTPServer:
+def make_fault_proxy(upstream: str, port: int = 0, *, host: str = LOOPBACK) -> ThreadingHTTPServer:
     """Create a proxy for `upstream` (http://host:port). The caller must run and close it."""
-    switches = faults or FaultSwitches()
+    switches = FaultSwitches()
 
     class Handler(ForwardingHandler):
         target = urlsplit(upstream).netloc
@@ -76,33 +58,30 @@ def make_fault_proxy(
             path = urlsplit(self.path).path
             if path in SWITCH_PATHS:
                 reply = switch_reply(switches, method, path, json.loads(content or b"{}"))
-                self._json(reply or Reply(404, {"error": "no such switch"}))
+                self.send_json(reply or Reply(404, {"error": "no such switch"}))
                 return
             call = payment_call_pattern(method, path)
             fault = switches.next_for(call)
             key = self.headers.get("Idempotency-Key", "")
             held = HeldCall(call, fault or "", self.client_address[1], key, self.client_address[0])
             if fault == "down":
-                self._json(Reply(503, {"error": {"message": "the service is down", "type": "api_error"}}))
+                self.send_json(Reply(503, {"error": {"message": "the service is down", "type": "api_error"}}))
             elif fault == "refuse":
-                self._json(
+                self.send_json(
                     Reply(402, {"error": {"message": "declined", "type": "card_error", "code": "card_declined"}})
                 )
             elif fault == "hang_before_effect":
                 self._cut(held)
             else:
-                status, headers, body = self.pass_on(method, content)
+                answer = self.pass_on(method, content)
                 if fault == "hang_after_effect":
                     self._cut(held)
                 else:
-                    self.send(status, headers, body)
+                    self.send(*answer)
 
         def _cut(self, held: HeldCall) -> None:
             switches.hold(held)
             self.close_connection = True
-
-        def _json(self, reply: Reply) -> None:
-            self.send(reply.status, [("Content-Type", "application/json")], json.dumps(reply.body).encode())
 
     return QuietServer((host, port), Handler)
 

@@ -8,8 +8,9 @@ import signal
 import sqlite3
 import threading
 import time
+import uuid
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -17,6 +18,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from amends.local.story.faults import LOOPBACK, FaultSwitches, HeldCall
 
+HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length", "host", "date", "server"})
 HISTORY = """
 CREATE TABLE IF NOT EXISTS history (
   number INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, effect TEXT NOT NULL, id TEXT NOT NULL, order_id TEXT NOT NULL,
@@ -44,12 +46,26 @@ class Request:
     body: Mapping[str, Any]
     key: str
 
+    def find(self, table: str) -> sqlite3.Row | None:
+        """Return the row whose id is the path's variable."""
+        return next(self.database.execute(f"SELECT * FROM {table} WHERE id = ?", self.parts), None)  # noqa: S608
+
+    def list_rows(self, table: str, column: str) -> Reply:
+        """Reply with the table's rows, filtered by `column` if the query has a parameter of that name."""
+        wanted = self.query.get(column)
+        rows = self.database.execute(f"SELECT * FROM {table}")  # noqa: S608
+        return Reply(200, [dict(row) for row in rows if wanted in (None, row[column])])
+
     def record(self, effect: str, identity: str, order: str, **detail: Any) -> None:
         """Append an effect to the history, which is never pruned."""
         values = (int(time.time() * 1000), effect, identity, order, self.key, json.dumps(detail))
         self.database.execute(
             "INSERT INTO history (at_ms, effect, id, order_id, key, detail) VALUES (?, ?, ?, ?, ?, ?)", values
         )
+
+
+def new_id(prefix: str) -> str:
+    return f"{prefix}_{uuid.uuid4().hex[:12]}"
 
 
 Route = Callable[[Request], Reply]
@@ -64,7 +80,7 @@ class Routes:
 
     schema: str
     routes: Mapping[str, Route]
-    keyed: frozenset[str] = field(default_factory=frozenset[str])
+    keyed: frozenset[str] = frozenset()
 
 
 class Service:
@@ -147,9 +163,12 @@ def make_server(service: Service, port: int = 0, host: str = LOOPBACK) -> Thread
     class Handler(QuietHandler):
         def serve(self, method: str) -> None:
             address = urlsplit(self.path)
-            body = self._body()
-            if body is None:
-                self._send(Reply(400, {"error": "the body is not a JSON object"}))
+            try:
+                body = json.loads(self.content() or b"{}")
+            except ValueError:
+                body = None
+            if not isinstance(body, dict):
+                self.send_json(Reply(400, {"error": "the body is not a JSON object"}))
                 return
             reply = switch_reply(service.faults, method, address.path, body)
             if reply is None and (method, address.path) == ("GET", "/history"):
@@ -162,26 +181,10 @@ def make_server(service: Service, port: int = 0, host: str = LOOPBACK) -> Thread
                     query = {name: values[-1] for name, values in parse_qs(address.query).items()}
                     key = self.headers.get("Idempotency-Key", "")
                     reply = service.answer(call, parts, query, body, key, self.client_address[:2])
-            self._send(reply)
-
-        def _body(self) -> dict[str, Any] | None:
-            content = self.rfile.read(int(self.headers.get("Content-Length") or 0))
-            try:
-                body = json.loads(content or b"{}")
-            except ValueError:
-                return None
-            return body if isinstance(body, dict) else None
-
-        def _send(self, reply: Reply | None) -> None:
             if reply is None:
                 self.close_connection = True
-                return
-            content = json.dumps(reply.body).encode()
-            self.send_response(reply.status)
-            self.send_header("Content-Type", "application/json")
-            self.send_header("Content-Length", str(len(content)))
-            self.end_headers()
-            self.wfile.write(content)
+            else:
+                self.send_json(reply)
 
     return QuietServer((host, port), Handler)
 
@@ -230,11 +233,28 @@ class QuietHandler(BaseHTTPRequestHandler):
         """Handle one request."""
         raise NotImplementedError
 
+    def content(self) -> bytes:
+        """Read the request body. Call this only once per request."""
+        return self.rfile.read(int(self.headers.get("Content-Length") or 0))
+
+    def send(self, status: int, headers: list[tuple[str, str]], body: bytes) -> None:
+        """Send a response to the caller."""
+        self.send_response(status)
+        for name, value in headers:
+            if name.lower() not in HOP_HEADERS:
+                self.send_header(name, value)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+        self.wfile.flush()
+
+    def send_json(self, reply: Reply) -> None:
+        self.send(reply.status, [("Content-Type", "application/json")], json.dumps(reply.body).encode())
+
 
 class QuietServer(ThreadingHTTPServer):
     """An HTTP server that ignores handler errors, because the demo kills callers in the middle of requests."""
 
-    daemon_threads = True
     request_queue_size = 128
 
     def handle_error(self, request: Any, client_address: Any) -> None:

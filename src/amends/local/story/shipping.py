@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import uuid
 
-from amends.local.story.http_service import Reply, Request, Routes, run
+from amends.local.story.http_service import Reply, Request, Routes, new_id, run
 
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS labels (
@@ -22,14 +22,14 @@ def make_label(request: Request) -> Reply:
     order = str(request.body["order"])
     address = str(request.body["address"])
     reference = str(request.body.get("reference", ""))
-    identity = f"lbl_{uuid.uuid4().hex[:12]}"
+    identity = new_id("lbl")
     request.database.execute("INSERT INTO labels VALUES (?, ?, ?, ?, 'bought')", (identity, order, address, reference))
     request.record("label bought", identity, order, reference=reference)
     return Reply(201, {"id": identity, "order": order, "tracking": f"TRK{uuid.uuid4().int % 10**10:010d}"})
 
 
 def void_label(request: Request) -> Reply:
-    found = request.database.execute("SELECT * FROM labels WHERE id = ?", request.parts).fetchone()
+    found = request.find("labels")
     if found is None:
         return Reply(404, {"error": f"no label {request.parts[0]}"})
     request.database.execute("UPDATE labels SET state = 'void' WHERE id = ?", request.parts)
@@ -38,20 +38,18 @@ def void_label(request: Request) -> Reply:
 
 
 def show_label(request: Request) -> Reply:
-    found = request.database.execute("SELECT * FROM labels WHERE id = ?", request.parts).fetchone()
+    found = request.find("labels")
     return Reply(404, {"error": "no such label"}) if found is None else Reply(200, dict(found))
 
 
 def list_labels(request: Request) -> Reply:
-    rows = [dict(row) for row in request.database.execute("SELECT * FROM labels")]
-    wanted = request.query.get("reference")
-    return Reply(200, [row for row in rows if wanted is None or row["reference"] == wanted])
+    return request.list_rows("labels", "reference")
 
 
 def send_mail(request: Request) -> Reply:
     order = str(request.body["order"])
     recipient = str(request.body["recipient"])
-    identity = f"mail_{uuid.uuid4().hex[:12]}"
+    identity = new_id("mail")
     request.database.execute("INSERT INTO mails VALUES (?, ?, ?)", (identity, order, recipient))
     request.record("mail sent", identity, order)
     return Reply(201, {"id": identity, "order": order})

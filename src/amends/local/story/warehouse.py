@@ -6,9 +6,7 @@ goods a second time, which the history shows. Cancelling an order is naturally i
 
 from __future__ import annotations
 
-import uuid
-
-from amends.local.story.http_service import Reply, Request, Routes, run
+from amends.local.story.http_service import Reply, Request, Routes, new_id, run
 
 STOCK_AT_START = 1_000
 
@@ -28,7 +26,7 @@ def reserve(request: Request) -> Reply:
     if quantity <= 0:
         return Reply(422, {"error": "the quantity must be positive"})
     _move(request, sku, -quantity)
-    identity = f"res_{uuid.uuid4().hex[:12]}"
+    identity = new_id("res")
     request.database.execute(
         "INSERT INTO reservations VALUES (?, ?, ?, ?, ?, 'reserved')", (identity, order, sku, quantity, request.key)
     )
@@ -37,7 +35,7 @@ def reserve(request: Request) -> Reply:
 
 
 def release(request: Request) -> Reply:
-    found = request.database.execute("SELECT * FROM reservations WHERE id = ?", request.parts).fetchone()
+    found = request.find("reservations")
     if found is None:
         return Reply(404, {"error": f"no reservation {request.parts[0]}"})
     _move(request, found["sku"], found["quantity"])
@@ -47,19 +45,19 @@ def release(request: Request) -> Reply:
 
 
 def list_reservations(request: Request) -> Reply:
-    return _list(request, "SELECT * FROM reservations")
+    return request.list_rows("reservations", "key")
 
 
 def book_order(request: Request) -> Reply:
     order = str(request.body["order"])
-    identity = f"ord_{uuid.uuid4().hex[:12]}"
+    identity = new_id("ord")
     request.database.execute("INSERT INTO orders VALUES (?, ?, ?, 'open')", (identity, order, request.key))
     request.record("order booked", identity, order)
     return Reply(201, {"id": identity, "order": order, "state": "open"})
 
 
 def cancel_order(request: Request) -> Reply:
-    found = request.database.execute("SELECT * FROM orders WHERE id = ?", request.parts).fetchone()
+    found = request.find("orders")
     if found is None:
         return Reply(404, {"error": f"no order {request.parts[0]}"})
     if found["state"] == "open":
@@ -69,12 +67,12 @@ def cancel_order(request: Request) -> Reply:
 
 
 def show_order(request: Request) -> Reply:
-    found = request.database.execute("SELECT * FROM orders WHERE id = ?", request.parts).fetchone()
+    found = request.find("orders")
     return Reply(404, {"error": "no such order"}) if found is None else Reply(200, dict(found))
 
 
 def list_orders(request: Request) -> Reply:
-    return _list(request, "SELECT * FROM orders")
+    return request.list_rows("orders", "key")
 
 
 def show_stock(request: Request) -> Reply:
@@ -84,13 +82,6 @@ def show_stock(request: Request) -> Reply:
 def _move(request: Request, sku: str, by: int) -> None:
     request.database.execute("INSERT OR IGNORE INTO stock VALUES (?, ?)", (sku, STOCK_AT_START))
     request.database.execute("UPDATE stock SET quantity = quantity + ? WHERE sku = ?", (by, sku))
-
-
-def _list(request: Request, select: str) -> Reply:
-    """List the rows, filtered by Idempotency-Key if the query has `key`."""
-    rows = [dict(row) for row in request.database.execute(select)]
-    wanted = request.query.get("key")
-    return Reply(200, [row for row in rows if wanted is None or row["key"] == wanted])
 
 
 ROUTES = Routes(
