@@ -7,12 +7,12 @@ share one produce request. `Settle` is left to the registry, because its reply c
 from __future__ import annotations
 
 import asyncio
-import time
 import uuid
 from collections.abc import Awaitable, Sequence
 from itertools import count
 from typing import Any
 
+from amends.common.clock import wall_ms
 from amends.compensators.clock import lease_clock_ms
 from amends.compensators.core.effects import (
     AskProbe,
@@ -99,7 +99,7 @@ class Driver:
                 elif type(effect) is Settle:
                     answer = self._settle(effect)
                 elif type(effect) is ReadWallClock:
-                    answer = int(time.time() * 1000)
+                    answer = wall_ms()
                 elif self._spans is None:
                     answer = await self._do(effect)
                 else:
@@ -192,7 +192,7 @@ class Driver:
         return tuple(results)
 
     def _outgoing_each(self, events: tuple[Fact, ...]) -> list[Outgoing]:
-        now_ms = int(time.time() * 1000)
+        now_ms = wall_ms()
         return [self._outgoing(event, now_ms) for event in events]
 
     def _outgoing(self, event: Fact, now_ms: int) -> Outgoing:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import time
 import uuid
 from collections.abc import Callable, Sequence
 
+from amends.common.clock import wall_ms
 from amends.compensators.checks.checker import Checker
 from amends.compensators.service.dead_letter import WRITE_AGAIN_MS
 from amends.compensators.service.dispatcher import Dispatcher
@@ -46,7 +46,7 @@ async def report_backlog(
     while True:
         await asyncio.sleep(BUSY_REPORT_MS / 1000)
         if dispatcher.waiting or dispatcher.oldest_age_ms() >= BUSY_REPORT_MS:
-            reports = [(build_busy_report(lane.lane, by=instance, now_ms=_now_ms()), lane) for lane in lanes]
+            reports = [(build_busy_report(lane.lane, by=instance, now_ms=wall_ms()), lane) for lane in lanes]
             await asyncio.gather(
                 *(_write(kafka, publisher, report, each) for report, lane in reports for each in lane.partitions())
             )
@@ -56,7 +56,7 @@ async def report_unreadable(
     kafka: KafkaSettings, publisher: Publisher, instance: str, lane: str, record: Record, reason: str
 ) -> None:
     """Report a dead-lettered record, retrying until the write is acknowledged."""
-    report = build_unreadable_report(lane, record.key, reason, by=instance, now_ms=_now_ms())
+    report = build_unreadable_report(lane, record.key, reason, by=instance, now_ms=wall_ms())
     while True:
         if await _write(kafka, publisher, report, record.partition):
             return
@@ -71,7 +71,7 @@ async def report_checks(
 
     async def report(*, is_last: bool = False) -> None:
         for lane in lanes:
-            event = build_check_report(lane, None if is_last else checker.results(lane), by=instance, now_ms=_now_ms())
+            event = build_check_report(lane, None if is_last else checker.results(lane), by=instance, now_ms=wall_ms())
             await _write(kafka, publisher, event, REPORT_PARTITION)
 
     try:
@@ -106,7 +106,3 @@ async def _write(kafka: KafkaSettings, publisher: Publisher, report: Resolution,
         log.warning("could not write a report on lane %s to the ledger: %s", lane, error)
         return False
     return True
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from functools import cached_property
 
+from amends.common.clock import wall_ms
 from amends.console.actions.interfaces import DECIDING_PARTITION
 from amends.console.operations.read_topics import (
     apply_records,
@@ -79,7 +79,7 @@ class KafkaState:
         """Read only as far as the caller iterates, and recent names first. The commands check a lane themselves."""
         if field := {"tool": "tool_name", "agent": "agent_id"}.get(kind):
             yield from (getattr(row, field) for row in self.incidents())
-            for since_ms in (time.time_ns() // 1_000_000 - _RECENT_MS, None):
+            for since_ms in (wall_ms() - _RECENT_MS, None):
                 for record in read_since(self._settings, self._settings.topics.ledger, since_ms):
                     yield getattr(decode_ledger_entry(record).fact, field, "")
 

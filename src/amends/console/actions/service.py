@@ -12,6 +12,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import islice
 
+from amends.common.clock import wall_ms
 from amends.common.errors import SettingsWrong
 from amends.console.actions.bulk import RESUMED_WITHIN_MS, BulkStore, Lease, Run
 from amends.console.actions.interfaces import ROLLBACK_PREFIX, Delivery, Ledger, OperatorEvent, Rollbacks, State
@@ -63,10 +64,6 @@ _UNCONFIRMED = (MemberState.NOT_WRITTEN, MemberState.MAYBE_WRITTEN)
 _TO_WRITE = (MemberState.READY, *_UNCONFIRMED)
 _REVOKED = "the access of {} has been revoked, or the login settings have changed"
 _TO_FOLLOW = (MemberState.WRITTEN, MemberState.NEEDS_SECOND, MemberState.MAYBE_WRITTEN)
-
-
-def wall_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 class ActionService:

@@ -7,9 +7,10 @@ from typing import Any
 from fastapi import APIRouter
 from fastapi.concurrency import run_in_threadpool
 
+from amends.common.clock import wall_ms
 from amends.console.advisor.service import Advice
 from amends.console.api.errors import ApiError, ApiRoute, not_found
-from amends.console.api.queries import current_state, now_ms
+from amends.console.api.queries import current_state
 from amends.console.api.services import Console, Services
 from amends.console.auth.rules import Operator, Viewer
 from amends.console.client.messages import Reply
@@ -38,7 +39,7 @@ def _question(console: Services, incident_id: str, by: str) -> tuple[Incident, l
 def preview_advice(console: Console, who: Viewer, incident_id: str) -> Reply[dict[str, Any]]:
     """Return the redacted request that the advisor would be sent. Sends nothing."""
     incident, choices, steps = _question(console, incident_id, who.name)
-    request = console.advisor.preview(incident, choices, steps=steps, now_ms=now_ms())
+    request = console.advisor.preview(incident, choices, steps=steps, now_ms=wall_ms())
     return Reply(data=request, state=current_state(console))
 
 
@@ -46,5 +47,5 @@ def preview_advice(console: Console, who: Viewer, incident_id: str) -> Reply[dic
 async def ask_advisor(console: Console, who: Operator, incident_id: str) -> Reply[Advice]:
     """Ask the advisor which of the possible actions to take. Performs none of them. Needs the operator role."""
     incident, choices, steps = await run_in_threadpool(_question, console, incident_id, who.name)
-    advice = await console.advisor.ask(incident, choices, steps=steps, now_ms=now_ms())
+    advice = await console.advisor.ask(incident, choices, steps=steps, now_ms=wall_ms())
     return Reply(data=advice, state=await run_in_threadpool(current_state, console))

@@ -12,7 +12,7 @@ from typing import Any
 
 from fastapi import Response
 
-from amends.console.api.queries import now_ms
+from amends.common.clock import wall_ms
 from amends.console.decisions.approvals import parse_approval_request
 from amends.console.store import DeadLetterQuery, IncidentRow, Page, Store, StoreError, WorkflowQuery, WorkflowRow
 from amends.console.views.lists.csv_file import Cell, format_csv, format_csv_time
@@ -90,7 +90,7 @@ CSV_ROUTE: Mapping[str, Any] = {"response_class": Response, "responses": {200: {
 
 def csv_response(name: str, columns: Sequence[str], rows: Iterable[Sequence[Cell]]) -> Response:
     """Return a download whose file name consists of `name` and the current time."""
-    stem = re.sub(r"[^A-Za-z0-9]+", "-", f"amends-{name[:80]}-{format_csv_time(now_ms()).replace(':', '')}Z")
+    stem = re.sub(r"[^A-Za-z0-9]+", "-", f"amends-{name[:80]}-{format_csv_time(wall_ms()).replace(':', '')}Z")
     headers = {"Content-Disposition": f'attachment; filename="{stem}.csv"'}
     return Response(format_csv(columns, rows), media_type="text/csv", headers=headers)
 

@@ -7,8 +7,9 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import Field
 
+from amends.common.clock import wall_ms
 from amends.console.api.errors import ApiError, ApiRoute
-from amends.console.api.queries import Number, Read, now_ms
+from amends.console.api.queries import Number, Read
 from amends.console.api.services import Console
 from amends.console.client.messages import Reply, Response
 from amends.console.store.rows import WorkflowRow
@@ -47,5 +48,5 @@ def list_holders(console: Console, query: Annotated[HolderParameters, Query()]) 
     state = query.state(console)
     resources = list(dict.fromkeys(query.resource))
     digests = list(dict.fromkeys(query.digest))
-    found = console.store.holders(resources, digests, now_ms() - query.within_ms)
+    found = console.store.holders(resources, digests, wall_ms() - query.within_ms)
     return Reply(data=[Holder(key=key, workflow=row) for key, row in found], state=state)

@@ -8,8 +8,9 @@ from typing import Annotated
 from fastapi import APIRouter, Query
 from pydantic import Field
 
+from amends.common.clock import wall_ms
 from amends.console.api.errors import ApiRoute
-from amends.console.api.queries import Read, current_state, now_ms
+from amends.console.api.queries import Read, current_state
 from amends.console.api.services import Console
 from amends.console.auth.rules import Viewer
 from amends.console.client.messages import PAGE_MAX, NameKind, Reply, Session
@@ -48,13 +49,13 @@ def get_session(console: Console, who: Viewer) -> Reply[Session]:
 @router.get("/overview")
 def get_overview(console: Console, query: Plain) -> Reply[Overview]:
     """Return open incidents by cause, the money at risk, closing undo windows, lanes and lag."""
-    return Reply(state=query.state(console), data=console.store.overview(now_ms()))
+    return Reply(state=query.state(console), data=console.store.overview(wall_ms()))
 
 
 @router.get("/rates")
 def get_rates(console: Console, query: Annotated[RateParameters, Query()]) -> Reply[list[RatePoint]]:
     """Return how many workflows and undos started and ended in each interval, oldest first."""
-    return Reply(state=query.state(console), data=list(console.store.rates(now_ms(), query.span_ms, query.points)))
+    return Reply(state=query.state(console), data=list(console.store.rates(wall_ms(), query.span_ms, query.points)))
 
 
 @router.get("/lanes")

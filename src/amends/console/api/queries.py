@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import fields
 from typing import Annotated, Any, get_type_hints
 
 from pydantic import BaseModel, ConfigDict, Field, create_model
 
+from amends.common.clock import wall_ms
 from amends.console.api.services import Services
 from amends.console.client.messages import PAGE_MAX, Page, State
 from amends.console.store import rows
@@ -29,7 +29,7 @@ class Read(BaseModel):
     def state(self, services: Services) -> State:
         """Wait if asked to, and describe the data. Call this before reading, so that the data is at least as new."""
         caught_up = not self.wait or (services.store.freshness().error == "" and services.store.catch_up(WAIT_S))
-        return State.describe(services.store.freshness(), now_ms(), caught_up=caught_up)
+        return State.describe(services.store.freshness(), wall_ms(), caught_up=caught_up)
 
     def to_filter[T](self, kind: type[T], **converted: object) -> T:
         """Build the dataclass `kind` from the parameters that have the names of its fields."""
@@ -67,10 +67,6 @@ def sort_parameter(keys: Iterable[str]) -> Any:
     """Return the field of a list's `sort` parameter."""
     names = ", ".join(f"`{key}:CURRENCY`" if key == AMOUNT else f"`{key}`" for key in keys)
     return Field(default="-time", description=f"One of {names}. A leading `-` reverses the order.")
-
-
-def now_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def current_state(services: Services) -> State:

@@ -6,9 +6,10 @@ from typing import Annotated
 
 from fastapi import APIRouter, Query, Response
 
+from amends.common.clock import wall_ms
 from amends.console.api.downloads import CSV_ROUTE, csv_response
 from amends.console.api.errors import ApiRoute
-from amends.console.api.queries import Paged, Read, now_ms, to_page, with_filter
+from amends.console.api.queries import Paged, Read, to_page, with_filter
 from amends.console.api.services import Console
 from amends.console.client.messages import Page, Reply
 from amends.console.store import AuditQuery, Store
@@ -52,7 +53,7 @@ class ReportParameters(Read):
 @router.get("/report")
 def get_report(console: Console, query: Annotated[ReportParameters, Query()]) -> Reply[Report]:
     """Return the amounts recovered, lost and still at risk, and the time to undo. Check each row's `complete`."""
-    return Reply(state=query.state(console), data=console.store.report(query.to_filter(ReportQuery), now_ms()))
+    return Reply(state=query.state(console), data=console.store.report(query.to_filter(ReportQuery), wall_ms()))
 
 
 @router.get("/report.csv", **CSV_ROUTE)
@@ -79,17 +80,17 @@ def download_audit(console: Console, query: Annotated[AuditFilter, Query()]) -> 
 @router.get("/audit/coverage")
 def get_audit_coverage(console: Console, query: Annotated[Read, Query()]) -> Reply[Coverage]:
     """Return the times for which the audit trail is complete, and any problem with its topic."""
-    return Reply(state=query.state(console), data=console.store.audit_coverage(now_ms()))
+    return Reply(state=query.state(console), data=console.store.audit_coverage(wall_ms()))
 
 
 def report_csv(store: Store, query: ReportQuery) -> Response:
-    report = store.report(query, now_ms())
+    report = store.report(query, wall_ms())
     name = f"report-by-{query.by}{'' if report.total.complete else '-incomplete'}"
     return csv_response(name, (query.by.value, *CSV_COLUMNS), report.list_csv_rows())
 
 
 def audit_csv(store: Store, query: AuditQuery) -> Response:
-    now = now_ms()
+    now = wall_ms()
     gaps = store.audit_coverage(now).find_gaps(query.since_ms or 0, min(query.until_ms or now, now))
     page = store.audit(query, limit=DECISIONS_MAX)
     if page.next:

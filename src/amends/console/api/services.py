@@ -8,8 +8,9 @@ from typing import Annotated
 
 from fastapi import Depends, Request
 
+from amends.common.clock import wall_ms
 from amends.console.actions.interfaces import Ledger
-from amends.console.actions.service import ActionService, wall_ms
+from amends.console.actions.service import ActionService
 from amends.console.advisor.service import Advisor
 from amends.console.rewind.bulk import BulkRollbacks
 from amends.console.rewind.service import RewindService

@@ -18,7 +18,6 @@ import hmac
 import logging
 import secrets
 import threading
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache
@@ -28,6 +27,7 @@ from urllib.parse import urlsplit
 from starlette.requests import Request
 from starlette.responses import Response
 
+from amends.common.clock import wall_ms
 from amends.console.access_settings import AccessSettings, Role
 from amends.console.auth.identity import AccessDenied, Identity, Permission, build_person
 from amends.console.auth.limits import RateLimiter, too_many_requests
@@ -46,10 +46,6 @@ PROXY_SECRET_HEADER = "x-amends-proxy-secret"  # noqa: S105 - the name of a head
 WRONG_TOKENS_PER_MINUTE = 20
 LOGIN_TOKEN_MS = 180_000
 """How long the other replicas accept a generated token after its own replica has last published it."""
-
-
-def wall_clock_ms() -> int:
-    return time.time_ns() // 1_000_000
 
 
 def peer_address(request: Request) -> str:
@@ -84,7 +80,7 @@ class Access:
         database: Database,
         *,
         signing: bool,
-        clock: Callable[[], int] = wall_clock_ms,
+        clock: Callable[[], int] = wall_ms,
         secret: bytes = b"",
         audit: Audit | None = None,
         login_token: str = "",

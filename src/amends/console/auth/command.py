@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-import time
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from amends.common.clock import wall_ms
 from amends.common.config.loader import load_settings
 from amends.console.access_settings import Role
 from amends.console.auth.tokens import (
@@ -53,7 +53,7 @@ def create(
             USAGE,
         )
     secret = generate_token()
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = wall_ms()
     token = StoredToken(
         name=name,
         roles=tuple(dict.fromkeys(roles)),

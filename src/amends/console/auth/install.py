@@ -9,8 +9,9 @@ from fastapi import FastAPI, Request
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
+from amends.common.clock import wall_ms
 from amends.console.access_settings import AccessSettings
-from amends.console.auth.access import Access, Audit, wall_clock_ms
+from amends.console.auth.access import Access, Audit
 from amends.console.auth.guard import Guard
 from amends.console.auth.identity import AccessDenied
 from amends.console.auth.login import LoginRoutes
@@ -35,7 +36,7 @@ def protect(
     signing: bool,
     render_login: RenderLogin = render_plain_login,
     render_error: RenderError = render_plain_error,
-    clock: Callable[[], int] = wall_clock_ms,
+    clock: Callable[[], int] = wall_ms,
     database: Database | None = None,
     secret: bytes = b"",
     audit: Audit | None = None,

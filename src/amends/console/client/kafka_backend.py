@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import cached_property
 
+from amends.common.clock import wall_ms
 from amends.console.actions.kafka_ledger import KafkaLedger
 from amends.console.actions.kafka_state import KafkaState
 from amends.console.actions.service import ActionService
@@ -227,11 +227,11 @@ class KafkaBackend(Backend):
         return Listing(list(page.rows), None if page.next else len(page.rows))
 
     def audit_coverage(self) -> Coverage:
-        return self._audit_store.audit_coverage(time.time_ns() // 1_000_000)
+        return self._audit_store.audit_coverage(wall_ms())
 
     def report(self, query: ReportQuery) -> Report:
         try:
-            return self._audit_store.report(trim_filter(self._audit_store, query), time.time_ns() // 1_000_000)
+            return self._audit_store.report(trim_filter(self._audit_store, query), wall_ms())
         except InvalidFilterError as error:
             raise Stop(str(error), USAGE) from None
 

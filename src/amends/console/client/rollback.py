@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import chain, islice
 from typing import cast
 
-from amends.console.actions.service import wall_ms
+from amends.common.clock import wall_ms
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, NOT_FOUND, Stop
 from amends.console.cli.output import follow_up, show_json, show_note, show_table
 from amends.console.client.decide import confirm, print_write_result, require_accepted

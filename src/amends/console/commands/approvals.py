@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from typing import Annotated
 
 import typer
 
+from amends.common.clock import wall_ms
 from amends.console.cli.exit_codes import USAGE, Stop, require_single_match
 from amends.console.cli.options import AsJson, Check, Kafka, Limit
 from amends.console.cli.output import (
@@ -69,7 +69,7 @@ def list_approvals(
     kafka: Kafka = None,
 ) -> None:
     """List calls that are waiting for approval, newest first."""
-    now_ms = int(time.time() * 1000)
+    now_ms = wall_ms()
     with open_backend(kafka) as backend:
         wanted = IncidentFilter(decided_too, APPROVAL_INCIDENT, workflow, backend.spelling(NameKind.TOOL, tool))
         incidents = backend.find_incidents(wanted, limit)
@@ -201,7 +201,7 @@ def _fields(request: PendingApproval, now_ms: int) -> dict[str, object]:
 
 
 def _show(backend: Backend, request: PendingApproval, *, as_json: bool) -> None:
-    now_ms = int(time.time() * 1000)
+    now_ms = wall_ms()
     event = _asked(backend, request)
     arguments = None if event is None or event.input_payload is None else bytes_as_json(event.input_payload)
     status = backend.workflow_status(request.incident.workflow_id)

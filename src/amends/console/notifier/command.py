@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import signal
 import threading
-import time
 import uuid
 from typing import Annotated
 
 import typer
 
+from amends.common.clock import wall_ms
 from amends.common.monitoring.logs import configure_logging
 from amends.console.cli.exit_codes import FAILED, NO_ANSWER, USAGE, Stop
 from amends.console.cli.options import Kafka
@@ -71,7 +71,7 @@ def send_test_page() -> None:
     Does not contact Kafka. Exits with code 1 if a sink does not accept the page.
     """
     settings = load_settings(NotifierSettings, "notifier")
-    incident = build_test_incident(f"test-{uuid.uuid4().hex}", time.time_ns() // 1_000_000)
+    incident = build_test_incident(f"test-{uuid.uuid4().hex}", wall_ms())
     page = Page(incident, PageStage.TRIGGERING, 1, incident.opened_at_ms)
     verdicts: set[DeliveryVerdict] = set()
     for sink in _sinks(settings, load_settings(KafkaSettings, "kafka")):

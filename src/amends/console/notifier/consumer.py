@@ -11,9 +11,9 @@ between polls, because the history is unbounded and the group evicts a member th
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Callable, Generator
 
+from amends.common.clock import monotonic_ms, wall_ms
 from amends.console.notifier.backlog import PageBacklog
 from amends.console.notifier.http import PagePoster
 from amends.console.notifier.page import HEADER, Page, decode_page, encode_page
@@ -61,7 +61,7 @@ class SinkConsumer:
             keep=self._keep,
             now_ms=monotonic_ms,
             gap_ms=gap_ms,
-            wall_ms=lambda: time.time_ns() // 1_000_000,
+            wall_ms=wall_ms,
             escalations_only=sink.escalations_only,
         )
         self.polled_at_ms = monotonic_ms()
@@ -161,7 +161,7 @@ class SinkConsumer:
         """
         stored: set[bytes] = set()
         topic = self._kafka.topics.pages
-        before_ms = time.time_ns() // 1_000_000 - self._kafka.ledger_retention_ms
+        before_ms = wall_ms() - self._kafka.ledger_retention_ms
 
         def is_expired(record: Record) -> bool:
             pages: list[Page] = []
@@ -213,7 +213,3 @@ class SinkConsumer:
         log.warning("%s: %s", self.sender.sink, problem)
         self.problem = problem
         self._stop.wait(KAFKA_RETRY_DELAY_S)
-
-
-def monotonic_ms() -> int:
-    return time.monotonic_ns() // 1_000_000

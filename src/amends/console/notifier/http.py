@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import http.client
-import time
 from datetime import UTC, datetime
 
+from amends.common.clock import wall_ms
 from amends.common.http_requests import NoResponseError, open_request
 from amends.console.notifier.backoff import DeliveryResult, DeliveryVerdict, classify_http_status, response_reason
 from amends.console.notifier.page import Page
@@ -24,7 +24,7 @@ class PagePoster:
 
     def __call__(self, page: Page) -> DeliveryResult:
         """Post a page and return the result. Sink and network errors are returned, never raised."""
-        request = self._sink.request(page, time.time_ns() // 1_000_000)
+        request = self._sink.request(page, wall_ms())
         headers = {"Content-Type": "application/json", **request.headers}
         try:
             with open_request(request.url, request.body, headers, timeout_s=self._request_s) as response:

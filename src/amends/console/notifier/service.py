@@ -21,7 +21,8 @@ import threading
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
 
-from amends.console.notifier.consumer import SinkConsumer, monotonic_ms
+from amends.common.clock import monotonic_ms
+from amends.console.notifier.consumer import SinkConsumer
 from amends.console.notifier.health import check_notifier_health, render_notifier_metrics
 from amends.console.notifier.sender import log
 from amends.console.notifier.settings import NotifierSettings

@@ -12,10 +12,10 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 
+from amends.common.clock import wall_ms
 from amends.common.errors import SettingsWrong
 from amends.console.actions.interfaces import ROLLBACK_PREFIX, Ledger
 from amends.console.actions.leases import LEASE_MS, Run, UnknownBulk
-from amends.console.actions.service import wall_ms
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Action
 from amends.console.decisions.planning.dispatch import require_author, require_text

@@ -6,8 +6,8 @@ from collections.abc import Callable, Collection
 from dataclasses import replace
 from itertools import islice
 
+from amends.common.clock import wall_ms
 from amends.console.actions.interfaces import Ledger
-from amends.console.actions.service import wall_ms
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Activity
 from amends.console.decisions.planning.bulk import ExplainLanes, allow_all_lanes

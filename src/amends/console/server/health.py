@@ -12,7 +12,7 @@ from __future__ import annotations
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
-from amends.console.api.queries import now_ms
+from amends.common.clock import wall_ms
 from amends.console.api.services import Console, services_of
 from amends.console.client.messages import State
 from amends.console.metrics import CONTENT_TYPE, render_metrics
@@ -22,7 +22,7 @@ router = APIRouter(include_in_schema=False)
 
 
 def _describe(freshness: Freshness) -> dict[str, object]:
-    state = State.describe(freshness, now_ms())
+    state = State.describe(freshness, wall_ms())
     problem = "still catching up with Kafka" if freshness.connected else "not following Kafka; the log has the cause"
     return {
         "healthy": state.current,
@@ -52,4 +52,4 @@ async def livez(request: Request) -> Response:
 @router.get("/metrics")
 def metrics(console: Console) -> Response:
     """Return the Prometheus metrics. The middleware requires a login unless `public_metrics` is set."""
-    return Response(render_metrics(console.store, now_ms()), media_type=CONTENT_TYPE)
+    return Response(render_metrics(console.store, wall_ms()), media_type=CONTENT_TYPE)

@@ -16,6 +16,7 @@ import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
+from amends.common.clock import wall_ms
 from amends.console.operations.processor_settings import PROCESSOR_GROUP
 from amends.console.store.audit.verdicts import list_refused_keys
 from amends.console.store.database import StoreError
@@ -182,7 +183,7 @@ class Follower:
         while not self._stopping.is_set():
             progress.begin_round()
             began_at = time.monotonic()
-            as_of_ms = time.time_ns() // 1_000_000
+            as_of_ms = wall_ms()
             if is_discovering := began_at >= discover_at:
                 discover_at = began_at + DISCOVER_S
                 self._discover(reading)
@@ -283,7 +284,7 @@ class Follower:
 
     def _claim(self) -> None:
         if self._store.database.is_shared and self._cluster_id:
-            self._store.claim(self._cluster_id, time.time_ns() // 1_000_000)
+            self._store.claim(self._cluster_id, wall_ms())
 
     def _keep_claim(self) -> None:
         """Show that this console uses the database, also during an outage of Kafka or a long catch-up."""
@@ -292,7 +293,7 @@ class Follower:
             with contextlib.suppress(StoreError):  # the follower reports it
                 self._claim()
                 if store.keyring is not None and self._known:
-                    store.announce_keys({key.key_id for key in store.keyring.trust().keys}, time.time_ns() // 1_000_000)
+                    store.announce_keys({key.key_id for key in store.keyring.trust().keys}, wall_ms())
 
     def _find_starts(self, offsets: PartitionReader, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, int]:
         starts = {}
@@ -327,7 +328,7 @@ class Follower:
         keys = {key.key_id for key in store.keyring.trust().keys}
         note = store.read_note("keys")
         before = set(note.split())
-        if note and store.database.is_shared and not store.announce_keys(keys, time.time_ns() // 1_000_000):
+        if note and store.database.is_shared and not store.announce_keys(keys, wall_ms()):
             keys &= before
         if note and keys - before:
             with store.database.reading() as db:

@@ -8,12 +8,12 @@ queries read only counters and what is open, never all workflows.
 
 from __future__ import annotations
 
-import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from dataclasses import astuple, dataclass, field
 from itertools import accumulate
 
+from amends.common.clock import wall_ms
 from amends.console.store.database import Reader
 from amends.console.store.database.base import from_row
 from amends.console.store.database.schema import UNCONTINUED_TURNS
@@ -182,7 +182,7 @@ def list_lanes(db: Reader, cluster: ClusterView) -> tuple[LaneRow, ...]:
     for lane in sorted({*cluster.lanes, *waiting, *pauses}):
         facts = cluster.lanes.get(lane, GroupFacts())
         _, count, abandoned, oldest_ms = waiting.get(lane, (lane, 0, 0, None))
-        checks = combine_reports(read_check_reports(db, lane), time.time_ns() // 1_000_000)
+        checks = combine_reports(read_check_reports(db, lane), wall_ms())
         rows.append(
             LaneRow(
                 lane,

@@ -25,13 +25,13 @@ import json
 import logging
 import tempfile
 import threading
-import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import replace
 from pathlib import Path
 from typing import Concatenate
 
+from amends.common.clock import wall_ms
 from amends.console.decisions.model import Activity
 from amends.console.store import incident_queries, overview_queries, workflow_queries
 from amends.console.store.audit.activity import store_activity
@@ -334,7 +334,7 @@ class Store:
         """Return how current the store is. With a follower, this does not wait for the database."""
         if not self.progress.is_followed:
             self.count_unreadable()
-        return self.progress.describe(time.time_ns() // 1_000_000, self._unreadable)
+        return self.progress.describe(wall_ms(), self._unreadable)
 
     def count_unreadable(self) -> None:
         """Update the number of unreadable records that `freshness` reports."""

@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from fastapi import Request
 from fastapi.responses import RedirectResponse
 
+from amends.common.clock import wall_ms
 from amends.console.store.database import Database
 from amends.console.store.database.expiring_values import ExpiringValues
 from amends.console.web.links import with_query
-from amends.console.web.rendering import now_ms
 
 KEPT_MS = 3_600_000
 
@@ -39,12 +39,12 @@ class Mailbox[T]:
     def put(self, item: T) -> str:
         """Keep an item and return its key."""
         key = secrets.token_urlsafe(9)
-        self._items.put(key, item, now_ms() + KEPT_MS)
+        self._items.put(key, item, wall_ms() + KEPT_MS)
         return key
 
     def get(self, key: str) -> T | None:
         """Return an item, or None if it has expired."""
-        return self._items.get(key, now_ms())
+        return self._items.get(key, wall_ms())
 
 
 def redirect_with_notice(request: Request, url: str, notice: Notice) -> RedirectResponse:

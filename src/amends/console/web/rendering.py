@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-import time
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import tzinfo
@@ -16,6 +15,7 @@ from fastapi import Request
 from fastapi.responses import HTMLResponse
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
+from amends.common.clock import wall_ms
 from amends.console.api.services import services_of
 from amends.console.auth.identity import Permission
 from amends.console.auth.origins import safe_return_path
@@ -79,11 +79,6 @@ _templates.filters.update(
 )
 
 
-def now_ms() -> int:
-    """Return the current time."""
-    return time.time_ns() // 1_000_000
-
-
 def find_zone(request: Request) -> tzinfo:
     """Return the time zone that the reader has chosen."""
     return times.find_zone(unquote(request.cookies.get(ZONE_COOKIE, "")))
@@ -133,7 +128,7 @@ def _render(request: Request, template: str, status: int, context: Mapping[str, 
     theme = request.cookies.get(THEME_COOKIE)
     here = f"{quote(request.scope['path'], safe='/:')}?{request.query_params}" if request.method == "GET" else "/"
     shared = {
-        "now_ms": now_ms(),
+        "now_ms": wall_ms(),
         "theme": theme if theme in THEMES else None,
         "zone": find_zone(request),
         "here": here.rstrip("?"),

@@ -7,7 +7,6 @@ import functools
 import inspect
 import itertools
 import logging
-import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
@@ -18,6 +17,7 @@ from restate.extensions import current_context
 from restate.serde import JsonSerde
 
 from amends.common.annotations import read_signature
+from amends.common.clock import wall_ms
 from amends.integrations.durable import Activities, Activity, State, is_retryable
 from amends.integrations.durable.named_call import NamedCall
 from amends.integrations.durable.reruns import await_rollback
@@ -96,7 +96,7 @@ class Interceptor:
     def _find_origin(self, request: Any, kind: str | None) -> Origin:
         own_id = self.prefix + request.id
         runtime = self.activities.enforcing_runtime
-        origin = Origin(workflow_id=own_id, parents=[], began_ms=time.time_ns() // 1_000_000)
+        origin = Origin(workflow_id=own_id, parents=[], began_ms=wall_ms())
         if runtime is None:
             return origin
         parents = _split(request.headers.get(CALLERS_HEADER))

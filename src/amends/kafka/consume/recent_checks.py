@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Iterator
 
+from amends.common.clock import wall_ms
 from amends.kafka.consume.base import REQUEST_MS
 from amends.kafka.consume.partition_reader import PartitionReader
 from amends.kafka.records import Record, TopicPartition
@@ -31,7 +31,7 @@ def read_failed_checks(kafka: KafkaSettings, lane: str) -> tuple[UndoCheck, ...]
     """Return the results in a lane's open incident. That reads far less than the reports do. Raises KafkaFault."""
     key = check_incident_id(lane).encode()
     topic = kafka.topics.incidents
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = wall_ms()
     found: list[Incident] = []
     with PartitionReader(kafka) as reader:
         tp = TopicPartition(topic, partition_for(key, reader.partitions_of(topic)))

@@ -18,6 +18,7 @@ import time
 from concurrent.futures import Future
 from functools import partial
 
+from amends.common.clock import monotonic_ms
 from amends.kafka.consume.partition_reader import PartitionConsumer
 from amends.kafka.errors import KafkaFault, ReadTimedOut, RecordGone, TopicsWrong
 from amends.kafka.ledger_cache.index import Mailbox, PartitionIndex, PendingRead
@@ -180,7 +181,7 @@ class LedgerFollower:
             index = self._indexes.get(partition)
             if index is None:
                 index = self._indexes[partition] = PartitionIndex()
-            index.ask(from_offset, to_offset, _now_ms(), self._seek_events)
+            index.ask(from_offset, to_offset, monotonic_ms(), self._seek_events)
             if not index.reached(to_offset) or from_offset < index.begins_at or self._failure is not None:
                 return None
             return index.select(key, from_offset, to_offset)
@@ -205,7 +206,7 @@ class LedgerFollower:
             index = self._indexes[partition]
             waits = ended is None and not index.reached(waiter.to_offset)
             if waits:
-                index.wait(waiter, _now_ms())
+                index.wait(waiter, monotonic_ms())
         if waits:
             self._wanted.set()
         elif ended is not None:
@@ -255,11 +256,11 @@ class LedgerFollower:
         The watermark requests share a budget of `RETRY_MS`. A partition whose request times out is released, and is
         started again if a read is waiting for it.
         """
-        give_up_at_ms = _now_ms() + RETRY_MS
+        give_up_at_ms = monotonic_ms() + RETRY_MS
         for partition, index in list(self._read_now.items()):
             tp = TopicPartition(self.topic, partition)
             try:
-                first, end = consumer.watermarks(tp, max(1, give_up_at_ms - _now_ms()))
+                first, end = consumer.watermarks(tp, max(1, give_up_at_ms - monotonic_ms()))
             except ReadTimedOut as error:
                 logger.warning("%s", error)
                 with self._lock:
@@ -268,7 +269,7 @@ class LedgerFollower:
             with self._lock:
                 index.resume_within(first, end)
                 start = index.resumes_at
-                index.stalled_since_ms = _now_ms()
+                index.stalled_since_ms = monotonic_ms()
             consumer.add({tp: start})
 
     def _read_with(self, consumer: PartitionConsumer) -> None:
@@ -283,7 +284,7 @@ class LedgerFollower:
 
     def _update_assignment(self, consumer: PartitionConsumer) -> None:
         """Assign exactly the partitions that have waiting reads or are worth tailing."""
-        now_ms = _now_ms()
+        now_ms = monotonic_ms()
         with self._lock:
             ended = [
                 partition
@@ -315,7 +316,7 @@ class LedgerFollower:
 
     def _index_records(self, records: list[Record]) -> None:
         """Index the new records, evict old ones, and complete the reads that can be answered."""
-        now_ms = _now_ms()
+        now_ms = monotonic_ms()
         with self._lock:
             for record in records:
                 if (read := self._read_now.get(record.partition)) is not None:
@@ -330,7 +331,7 @@ class LedgerFollower:
 
     def _check_deadlines(self) -> None:
         """Fail the reads whose deadline has passed. Raises ReadTimedOut if the consumer has stalled."""
-        now_ms = _now_ms()
+        now_ms = monotonic_ms()
         if now_ms < self._next_check_ms:
             return
         self._next_check_ms = now_ms + LOOK_AGAIN_MS
@@ -359,10 +360,6 @@ class LedgerFollower:
             waiters = [waiter for index in self._indexes.values() for waiter in index.take_waiters()]
         for waiter in waiters:
             waiter.complete(error)
-
-
-def _now_ms() -> int:
-    return int(time.monotonic() * 1000)
 
 
 def _after(deadline_ms: int) -> float:

@@ -14,6 +14,7 @@ from typing import Self
 
 from confluent_kafka import KafkaException
 
+from amends.common.clock import monotonic_ms
 from amends.common.monitoring.health_server import Health, HealthServer
 from amends.common.threads import join_within
 from amends.kafka.client.connection_watch import LOST_AFTER_S, ConnectionWatch
@@ -38,11 +39,11 @@ class BrokerMonitor:
     """
 
     def __init__(
-        self, ask: Callable[[], bool], *, every_s: float = ASK_EVERY_S, now_ms: Callable[[], int] | None = None
+        self, ask: Callable[[], bool], *, every_s: float = ASK_EVERY_S, now_ms: Callable[[], int] = monotonic_ms
     ) -> None:
         self._ask = ask
         self._every_s = every_s
-        self._now_ms = now_ms or _monotonic_ms
+        self._now_ms = now_ms
         self._answered_at_ms = self._now_ms()
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run, name="amends-reach", daemon=True)
@@ -146,7 +147,3 @@ class BrokerHealthServer(HealthServer):
 def create_broker_monitor(settings: KafkaSettings) -> BrokerMonitor:
     """Return a monitor for these brokers. The caller starts it."""
     return BrokerMonitor(MetadataPing(settings))
-
-
-def _monotonic_ms() -> int:
-    return time.monotonic_ns() // 1_000_000

@@ -23,11 +23,11 @@ from __future__ import annotations
 import json
 import logging
 import threading
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Self
 
+from amends.common.clock import monotonic_ms
 from amends.common.errors import SettingsWrong
 from amends.kafka.schema_registry.client import SchemaRegistryClient
 from amends.kafka.schema_registry.responses import (
@@ -200,7 +200,7 @@ class SchemaRegistry:
         if own is not None:
             return own
         with self._lookup_lock:
-            if self._absent.get(number, 0.0) > _monotonic_ms():
+            if self._absent.get(number, 0.0) > monotonic_ms():
                 return None
             try:
                 found = self._fetch_with_retries(number)
@@ -214,9 +214,9 @@ class SchemaRegistry:
 
     def _fetch_with_retries(self, number: int) -> dict[str, Any] | None:
         """Retry until the time limit. After one full wait in an outage, try only once every `again_ms`."""
-        until_ms = _monotonic_ms() + self._unknown_within_ms
+        until_ms = monotonic_ms() + self._unknown_within_ms
         while True:
-            if self._in_outage and _monotonic_ms() < self._ask_again_ms:
+            if self._in_outage and monotonic_ms() < self._ask_again_ms:
                 raise SchemaRegistryAway(self._error_message)
             try:
                 found = self._fetch(number)
@@ -224,10 +224,10 @@ class SchemaRegistry:
                 if not self._failures or self._error_message != str(error):
                     log.warning("cannot fetch schema %d, which a record refers to: %s", number, error)
                 self._record_failure(error)
-                left_ms = until_ms - _monotonic_ms()
+                left_ms = until_ms - monotonic_ms()
                 if self._in_outage or left_ms <= 0 or self._stopped.wait(min(PAUSE_MS, left_ms) / 1000):
                     self._in_outage = True
-                    self._ask_again_ms = _monotonic_ms() + self._settings.again_ms
+                    self._ask_again_ms = monotonic_ms() + self._settings.again_ms
                     raise
             else:
                 self._in_outage = False
@@ -237,15 +237,15 @@ class SchemaRegistry:
         if self._client is None:
             self._client = SchemaRegistryClient(self._settings)
         found = self._client.schema(number)
-        if found is None and _monotonic_ms() > self._asked_twice_ms + 10 * LATE_MS:
+        if found is None and monotonic_ms() > self._asked_twice_ms + 10 * LATE_MS:
             # Rate-limited, so that a flood of invalid ids does not slow the readers down.
-            self._asked_twice_ms = _monotonic_ms()
+            self._asked_twice_ms = monotonic_ms()
             self._stopped.wait(LATE_MS / 1000)
             found = self._client.schema(number)
         if found is None:
             if len(self._absent) >= ABSENT_MAX:
                 self._absent.clear()
-            self._absent[number] = _monotonic_ms() + self._settings.again_ms
+            self._absent[number] = monotonic_ms() + self._settings.again_ms
         return found
 
     def _give_up(self, number: int, error: SchemaRegistryFault) -> None:
@@ -265,7 +265,3 @@ def _avro(number: int, found: dict[str, Any]) -> Mapping[str, Any]:
     if not isinstance(schema, dict):
         raise TypeError(f"schema id {number} is not a record")
     return schema
-
-
-def _monotonic_ms() -> float:
-    return time.monotonic() * 1000

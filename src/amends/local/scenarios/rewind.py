@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from decimal import Decimal
 
+from amends.common.clock import wall_ms
 from amends.integrations.postgres.database import Database
 from amends.integrations.postgres.installation import Options, build_install
 from amends.integrations.postgres.settings import URL
@@ -181,7 +182,7 @@ def _rewind_through_api(billing: Billing, console: SupervisedConsole, running: l
     """Do what the instructions ask the user to do, and wait until the rewind has nothing more to do."""
     say = console.timeline.say
     api = f"{console.url}/api/v1/rewinds"
-    selection = {"release": BAD_RELEASE, "since_ms": time.time_ns() // 1_000_000 - 3_600_000}
+    selection = {"release": BAD_RELEASE, "since_ms": wall_ms() - 3_600_000}
     try:
         rewind = call("POST", api, {"selection": selection}, timeout_s=120)["data"]
         to_undo = rewind["impact"]["to_undo"]

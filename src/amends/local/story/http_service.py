@@ -7,7 +7,6 @@ import json
 import signal
 import sqlite3
 import threading
-import time
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
 
+from amends.common.clock import wall_ms
 from amends.local.story.faults import LOOPBACK, FaultSwitches, HeldCall
 
 HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length", "host", "date", "server"})
@@ -58,7 +58,7 @@ class Request:
 
     def record(self, effect: str, identity: str, order: str, **detail: Any) -> None:
         """Append an effect to the history, which is never pruned."""
-        values = (int(time.time() * 1000), effect, identity, order, self.key, json.dumps(detail))
+        values = (wall_ms(), effect, identity, order, self.key, json.dumps(detail))
         self.database.execute(
             "INSERT INTO history (at_ms, effect, id, order_id, key, detail) VALUES (?, ?, ?, ?, ?, ?)", values
         )

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import time
 from typing import Annotated
 
 import typer
 
+from amends.common.clock import wall_ms
 from amends.console.cli.filters import known_value
 from amends.console.cli.options import AsCsv, AsJson, Kafka, Limit, Since, Until, parse_period_options
 from amends.console.cli.output import format_timestamp, show_csv, show_json, show_note, show_table, truncate_text
@@ -51,7 +51,7 @@ def audit(
     query = AuditQuery(by, workflow, action, outcome, period.since_ms, period.until_ms, bulk)
     with open_backend(kafka) as backend:
         rows = backend.audit(query, 2**31 if as_csv and source and source.name == "DEFAULT" else limit).shown()
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = wall_ms()
         coverage = backend.audit_coverage()
     for warning in coverage.warnings:
         show_note(f"amends: {warning}")

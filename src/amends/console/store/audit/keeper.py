@@ -15,6 +15,7 @@ import threading
 import time
 import uuid
 
+from amends.common.clock import wall_ms
 from amends.common.errors import SettingsWrong
 from amends.console.store.audit import tables
 from amends.console.store.audit.topic import AuditTopic
@@ -89,7 +90,7 @@ class AuditKeeper:
     def work(self) -> bool:
         """Do one batch of work, and return whether none is left."""
         trail = Trail(self._store)
-        now_ms = time.time_ns() // 1_000_000
+        now_ms = wall_ms()
         if self._store.database.is_shared and not trail.take_lease(self._name, now_ms):
             return True
         if time.monotonic() >= self._expire_at:
@@ -127,7 +128,7 @@ def load_audit_topic(store: Store, settings: KafkaSettings) -> None:
     store.write_note("as_of_ms", str(2**47))  # the store has every event that it will ever have
     with contextlib.closing(AuditTopic(settings, store.keyring)) as topic:
         trail = Trail(store)
-        while not correct_verdicts(store, trail, time.time_ns() // 1_000_000, settings.ledger_retention_ms):
+        while not correct_verdicts(store, trail, wall_ms(), settings.ledger_retention_ms):
             pass
         while not trail.complete(topic.read_ledger_start):
             pass

@@ -8,6 +8,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.concurrency import run_in_threadpool
 from fastapi.responses import RedirectResponse
 
+from amends.common.clock import wall_ms
 from amends.console.advisor.service import AdvisorFailed
 from amends.console.api.services import services_of
 from amends.console.auth.rules import Operator
@@ -18,7 +19,7 @@ from amends.console.web.links import incident_url, with_query
 from amends.console.web.notices import Notice, redirect_with_notice
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.incidents import find_incident
-from amends.console.web.rendering import now_ms, render_page
+from amends.console.web.rendering import render_page
 from amends.schemas.commands import Incident
 
 router = APIRouter()
@@ -28,7 +29,7 @@ router = APIRouter()
 def show_question(request: Request, incident_id: str) -> Response:
     advisor = services_of(request).advisor
     incident, choices, steps = _read_question(request, incident_id)
-    body = advisor.preview(incident, choices, steps=steps, now_ms=now_ms())
+    body = advisor.preview(incident, choices, steps=steps, now_ms=wall_ms())
     return render_page(request, "advice.html", incident=incident, messages=body["messages"], advisor=advisor)
 
 
@@ -38,7 +39,7 @@ async def ask_advisor(request: Request, incident_id: str, who: Operator) -> Resp
     incident, choices, steps = await run_in_threadpool(_read_question, request, incident_id)
     url = incident_url(incident.incident_id)
     try:
-        advice = await advisor.ask(incident, choices, steps=steps, now_ms=now_ms())
+        advice = await advisor.ask(incident, choices, steps=steps, now_ms=wall_ms())
     except AdvisorFailed as failed:
         notice = Notice("warn", "The advisor gave no answer.", str(failed))
         return await run_in_threadpool(redirect_with_notice, request, url, notice)

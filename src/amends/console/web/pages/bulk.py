@@ -11,6 +11,7 @@ from urllib.parse import quote
 from fastapi import APIRouter, Depends, HTTPException, Request, Response
 from fastapi.responses import RedirectResponse
 
+from amends.common.clock import wall_ms
 from amends.console.actions.bulk import UnknownBulk
 from amends.console.actions.interfaces import ROLLBACK_PREFIX
 from amends.console.actions.service import ActionService
@@ -25,7 +26,7 @@ from amends.console.store import DeadLetterQuery, PayloadsUnavailableError
 from amends.console.views.lists.period import Period, parse_period
 from amends.console.web.notices import Notice, redirect_with_notice
 from amends.console.web.pages.actions import Fields
-from amends.console.web.rendering import now_ms, render_page
+from amends.console.web.rendering import render_page
 from amends.kafka.errors import KafkaFault
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import decision_names
@@ -48,7 +49,7 @@ def bulk_actions_for(*kinds: str) -> list[Action]:
 def has_safe_retry(request: Request, incident_ids: Iterable[str]) -> bool:
     """Return whether a bulk retry would run any of the first few of these incidents, instead of skipping them."""
     services = services_of(request)
-    half_minute = now_ms() // 30_000
+    half_minute = wall_ms() // 30_000
     return any(_is_retry_safe(services.actions, each, half_minute) for each in islice(incident_ids, RETRIES_CHECKED))
 
 
@@ -97,7 +98,7 @@ def preview_bulk(
         lane=fields.get("lane"),
         agent=fields.get("agent"),
         tenant=fields.get("tenant"),
-        since_ms=now_ms() - int(minutes) * 60_000 if minutes else period.since_ms,
+        since_ms=wall_ms() - int(minutes) * 60_000 if minutes else period.since_ms,
         before_ms=period.until_ms,
         incident_ids=ids,
         open_only="open_only" in fields,

@@ -7,6 +7,7 @@ from typing import Literal
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import RedirectResponse
 
+from amends.common.clock import wall_ms
 from amends.console.api.services import services_of
 from amends.console.auth.origins import safe_return_path
 from amends.console.decisions.model import Action, Target
@@ -18,7 +19,7 @@ from amends.console.web.display.charts import Series, build_chart
 from amends.console.web.display.times import format_local
 from amends.console.web.pages.actions import offered_actions
 from amends.console.web.pages.bulk import RETRIES_CHECKED, bulk_actions_for, has_safe_retry
-from amends.console.web.rendering import THEME_COOKIE, find_zone, now_ms, render_page
+from amends.console.web.rendering import THEME_COOKIE, find_zone, render_page
 from amends.schemas.attributes.decisions import TARGET
 from amends.schemas.rules.blocks import name_block
 from amends.schemas.rules.incident_decisions import BLOCKED_KIND
@@ -35,8 +36,8 @@ _YEAR_S = 31_536_000
 @router.get("/")
 def show_overview(request: Request, span: Literal["15m", "1h", "6h", "24h"] = "1h") -> Response:
     store = services_of(request).store
-    overview = store.overview(now_ms())
-    points = store.rates(now_ms(), _SPANS_MS[span], min(_SPANS_MS[span] // 60_000, _BARS_MAX))
+    overview = store.overview(wall_ms())
+    points = store.rates(wall_ms(), _SPANS_MS[span], min(_SPANS_MS[span] // 60_000, _BARS_MAX))
     causes = overview.causes[:_CAUSES_SHOWN]
     starts = [format_local(point.at_ms, find_zone(request), "%H:%M") for point in points]
     workflows = [

@@ -8,6 +8,7 @@ from typing import Annotated
 
 from fastapi import APIRouter, Depends, Request, Response
 
+from amends.common.clock import wall_ms
 from amends.console.api.reports import audit_csv, report_csv
 from amends.console.api.services import services_of
 from amends.console.decisions.model import AUDIT_ACTIONS
@@ -16,7 +17,7 @@ from amends.console.store.audit.report import COLUMNS, DEFAULT_DAYS, Grouping, R
 from amends.console.views.lists.period import Period, parse_period
 from amends.console.web.display.charts import Chart, Series, build_chart
 from amends.console.web.display.words import AUDIT_OUTCOMES, label_action, spell
-from amends.console.web.rendering import now_ms, render_page
+from amends.console.web.rendering import render_page
 from amends.schemas.topics import DAY_MS
 
 router = APIRouter()
@@ -58,7 +59,7 @@ def list_decisions(request: Request, query: AuditFilter, after: str | None = Non
         request,
         "audit.html",
         page=store.audit(query, after),
-        coverage=store.audit_coverage(now_ms()),
+        coverage=store.audit_coverage(wall_ms()),
         outcomes={"": "Any", **{name: label for name, (label, _) in AUDIT_OUTCOMES.items()}},
         actions={"": "Any", **{name: label_action(name) or spell(name) for name in sorted(AUDIT_ACTIONS)}},
     )
@@ -71,10 +72,10 @@ def download_decisions(request: Request, query: AuditFilter) -> Response:
 
 @router.get("/reports")
 def show_report(request: Request, query: ReportFilter) -> Response:
-    report = services_of(request).store.report(query, now_ms())
+    report = services_of(request).store.report(query, wall_ms())
     columns = [name for number, name in enumerate(COLUMNS) if number < 3 or report.total.count_calls(name)]
     groupings = {each.value: each.value.capitalize() for each in Grouping}
-    today = datetime.fromtimestamp(now_ms() // 1000, UTC).date()
+    today = datetime.fromtimestamp(wall_ms() // 1000, UTC).date()
     starts = {"Today": today, **{f"{days} days": today - timedelta(days - 1) for days in (7, DEFAULT_DAYS, 90)}}
     starts |= {"This month": today.replace(day=1), "This year": today.replace(month=1, day=1)}
     return render_page(

@@ -10,6 +10,7 @@ from fastapi import APIRouter, Depends, Request, Response
 from fastapi.responses import RedirectResponse
 from starlette.datastructures import UploadFile
 
+from amends.common.clock import wall_ms
 from amends.console.api.services import services_of
 from amends.console.auth.guard import ID_LIST_BYTES_MAX
 from amends.console.auth.rules import Operator
@@ -17,7 +18,7 @@ from amends.console.decisions.incidents import Refused
 from amends.console.rewind.model import MEMBERS_MAX, Selection
 from amends.console.views.lists.period import InvalidFilterError, Period, parse_period
 from amends.console.web.notices import Notice, redirect_with_notice
-from amends.console.web.rendering import now_ms, render_page
+from amends.console.web.rendering import render_page
 from amends.kafka.errors import KafkaFault
 from amends.schemas.inputs.id_files import IdList, parse_id_file, spell_outer_spaces
 from amends.schemas.inputs.text_files import UnreadableFileError
@@ -94,7 +95,7 @@ def show_form(request: Request) -> Response:
 @router.post("/rewinds")
 def preview_rewind(request: Request, who: Operator, form: Annotated[SelectionForm, Depends(_read_form)]) -> Response:
     try:
-        selection, notes = parse_selection(form, now_ms())
+        selection, notes = parse_selection(form, wall_ms())
         url = f"/rewinds/{services_of(request).rewinds.preview(selection, who.acting_name(), who.explain_lanes).id}"
     except (InvalidFilterError, Refused, KafkaFault) as error:
         typed = {"pasted": "\n".join(map(spell_outer_spaces, form.rows)), **form.fields}
