@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Literal
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator
+from pydantic import Field, SecretStr, field_validator
 
 from amends.common.config.section import Section
 from amends.compensators.declarative.connections import Connection, with_default_urls
@@ -14,8 +14,6 @@ from amends.tools.overrides.request_spec import CONNECTION_NAME
 
 class CompensatorSettings(Section):
     """The settings of a compensator. A duration without a unit is in milliseconds."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     mode: Literal["off", "observe", "enforce"] = "enforce"
     """Set by `AMENDS_MODE`, which all components share. A compensator runs undos only in `enforce` mode."""

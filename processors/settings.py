@@ -20,7 +20,7 @@ from __future__ import annotations
 
 from typing import Literal, Self
 
-from pydantic import ConfigDict, Field, model_validator
+from pydantic import Field, model_validator
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsMisfit
@@ -28,8 +28,6 @@ from amends.common.errors import SettingsMisfit
 
 class ProcessorSettings(Section):
     """Settings of a processor. A duration without a unit is in milliseconds."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
     engine: Literal["transactions", "faust"] = "transactions"
     """The engine that runs the processor. `faust` is for teams that already run Faust, and needs the `faust` extra."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Annotated, Literal
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator
+from pydantic import Field, SecretStr, field_validator
 
 from amends.common.config.section import Section
 from amends.producers.encryption import Encrypter
@@ -57,8 +57,6 @@ class ProducerSettings(Section):
             used in contracts, with the keys of a compensator's connection, as in
             `AMENDS_PRODUCER__GATE_CONNECTIONS__SHOP__TOKEN`. Use the credentials of the agent's tools.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     mode: Literal["off", "observe", "enforce"] = "enforce"
     agent_id: str = ""

@@ -18,7 +18,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, Self
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import Field, SecretStr, field_validator, model_validator
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsWrong
@@ -34,8 +34,6 @@ class Connection(Section):
 
     Set it with `AMENDS_COMPENSATOR__CONNECTIONS__<NAME>__…`, or in the table `[compensator.connections.<name>]`.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     url: str = ""
     """The URL that replaces `{base}`. No request can leave its path. For MCP, the server's streamable HTTP endpoint.

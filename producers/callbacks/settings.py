@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator
+from pydantic import Field, SecretStr, field_validator
 
 from amends.common.config.section import Section
 from amends.tools.errors import ContractError
@@ -25,8 +25,6 @@ class CallbackSettings(Section):
         body_bytes_max: The size limit for a webhook's body. Larger requests are rejected.
         write_within_ms: How long a ledger write may take before the endpoint answers 503, asking the service to retry.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     token_secrets: tuple[SecretStr, ...] = ()
     signing_secrets: tuple[SecretStr, ...] = ()

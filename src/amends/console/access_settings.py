@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Annotated, Self
 from urllib.parse import urlsplit
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import Field, SecretStr, field_validator, model_validator
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsMisfit
@@ -37,8 +37,6 @@ def check_url(url: str) -> str:
 
 class AccessSettings(Section):
     """Who may use the console, and how much."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     public_url: str | None = None
     """The address at which browsers reach the console, such as `https://amends.example.com`. OIDC login requires it."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Annotated, Self
 
-from pydantic import ConfigDict, Field, SecretStr, model_validator
+from pydantic import Field, SecretStr, model_validator
 
 from amends.common.config.section import Section
 from amends.schemas.inputs.hosts import is_loopback
@@ -25,8 +25,6 @@ class GatewaySettings(Section):
         url: The address at which the TypeScript client reaches the gateway. The gateway itself does not read it.
         runs_max: How many tasks may be open on one gateway. A further one is refused with status 429.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     host: str = "127.0.0.1"
     port: Annotated[int, Field(ge=0, le=65_535)] = USUAL_PORT

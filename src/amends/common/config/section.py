@@ -6,7 +6,7 @@ import re
 from datetime import timedelta
 from typing import Any, Literal, get_origin
 
-from pydantic import BaseModel, ValidationInfo, field_validator
+from pydantic import BaseModel, ConfigDict, ValidationInfo, field_validator
 
 from amends.schemas.inputs.durations import parse_duration
 
@@ -15,6 +15,8 @@ _NUMBER = re.compile(r"\s*[-+]?[\d_]+(\.\d*)?\s*")
 
 class Section(BaseModel):
     """Settings in which a name that ends in `_ms` also takes a duration such as "30s", and a choice takes any case."""
+
+    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     @field_validator("*", mode="before")
     @classmethod

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 from typing import Literal
 
-from pydantic import ConfigDict
-
 from amends.common.config.loader import load_settings
 from amends.common.config.section import Section
 
 
 class TelemetrySettings(Section):
     """Logs and OpenTelemetry spans. The standard `OTEL_*` variables configure the export of spans."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     log_format: Literal["text", "json"] = "text"
     """The log format of the processor, compensator, notifier and console. `json` writes one object per line."""

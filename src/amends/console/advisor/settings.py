@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Self
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import Field, SecretStr, field_validator, model_validator
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsMisfit
@@ -14,8 +14,6 @@ from amends.console.access_settings import check_url
 
 class AdvisorSettings(Section):
     """Settings of the recovery advisor, which is off unless `endpoint` is set."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     endpoint: str | None = None
     """The base URL of an OpenAI-compatible API, such as `http://localhost:11434/v1`. Setting it enables the advisor."""

@@ -71,13 +71,6 @@ def show_note(message: str) -> None:
     typer.echo(escape_line(message), err=True)
 
 
-def limit_rows[Row](rows: list[Row], limit: int) -> list[Row]:
-    """Return the first `limit` rows, and say on standard error how many that leaves out."""
-    if len(rows) > limit:
-        show_note(f"{len(rows) - limit} more not shown; raise --limit")
-    return rows[:limit]
-
-
 def follow_up(command: str, subject: str, kafka: str | None) -> str:
     """Return a command to paste, for the same brokers as the running one. `kafka` is the value of `--kafka`."""
     return shell_command(f"amends {command}", subject, *(("--kafka", kafka) if kafka else ()))

@@ -196,7 +196,7 @@ class BulkMember:
     tool: str = ""
     amount: str = ""  # A decimal number, or "" if the tool declares none.
     currency: str = ""
-    amounts: dict[str, str] = field(default_factory=dict[str, str])  # undo: by currency. `amount` is set if it has one.
+    amounts: dict[str, str] = field(default_factory=dict)  # undo: by currency. `amount` is set if it has one.
     after: tuple[int, ...] = ()  # undo: the positions of the members whose rollbacks must finish first
     is_running: bool = False  # undo: It is rolled back without waiting, because that stops its agent.
     overwrites: bool = False  # undo: An undo of it neither compares nor commutes, so it never runs out of order.
@@ -216,9 +216,9 @@ class Bulk:
     consequence: str
     members: tuple[BulkMember, ...]
     count: int  # The members that are not skipped.
-    totals: dict[str, str] = field(default_factory=dict[str, str])  # Their amounts, by currency.
-    skipped_totals: dict[str, str] = field(default_factory=dict[str, str])
-    states: dict[str, int] = field(default_factory=dict[str, int])  # The number of members in each state.
+    totals: dict[str, str] = field(default_factory=dict)  # Their amounts, by currency.
+    skipped_totals: dict[str, str] = field(default_factory=dict)
+    states: dict[str, int] = field(default_factory=dict)  # The number of members in each state.
     run_by: str = ""  # "" while it is a preview
     finished: bool = False  # It has been run, and no member is waiting for its result.
     message: str = ""

@@ -42,7 +42,7 @@ class Outage:
     """What has closed since a cause's page was started."""
 
     began_at_ms: int
-    spans: list[tuple[int, int]] = field(default_factory=list[tuple[int, int]])  # sorted and disjoint
+    spans: list[tuple[int, int]] = field(default_factory=list)  # sorted and disjoint
     last_closed: Incident | None = None
 
     def add(self, opened_at_ms: int, closed_at_ms: int) -> None:

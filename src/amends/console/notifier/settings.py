@@ -18,7 +18,7 @@ import re
 from dataclasses import replace
 from typing import Self
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import Field, SecretStr, field_validator, model_validator
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsMisfit
@@ -31,8 +31,6 @@ _URL = re.compile(r"https?://([\w.-]+|\[[0-9a-fA-F:]+\])(:\d{1,5})?([/?][!-~]*)?
 
 class NotifierSettings(Section):
     """Settings of the notifier. Pages go to every sink that is configured. Durations are in milliseconds."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     pagerduty_routing_key: SecretStr | None = Field(default=None, min_length=1)
     """The integration key of a PagerDuty service (Events API v2). Setting it enables PagerDuty."""

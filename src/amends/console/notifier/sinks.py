@@ -44,7 +44,7 @@ class SinkRequest:
 
     url: str
     body: bytes
-    headers: Mapping[str, str] = field(default_factory=dict[str, str])
+    headers: Mapping[str, str] = field(default_factory=dict)
 
 
 def page_dedup_key(page: Page, source: str) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from pydantic import Field, ValidationError
+from pydantic import ConfigDict, Field, ValidationError
 
 from amends.common.config.loader import FILE_VARIABLE, from_dev_server, from_environment, from_file
 from amends.common.config.section import Section
@@ -17,6 +17,8 @@ PROCESSOR_GROUP = "amends-processor"
 
 class SharedProcessorSettings(Section):
     """A part of the `processor` section. The processor validates the rest."""
+
+    model_config = ConfigDict(extra="ignore")
 
     application_id: str = Field(default=PROCESSOR_GROUP, min_length=1)
     grace_ms: int = Field(default=DEFAULT_CONFIG.grace_ms, ge=0)

@@ -202,7 +202,7 @@ class Rewind:
     with_later: int = 0  # the members that have `later` uses
     longest_chain: int = 0  # the most members that must be rolled back one after the other
     second_person: str = ""  # why it needs two people, or "" if it does not
-    read_to: dict[str, int] = field(default_factory=dict[str, int])  # where the preview ends in each ledger partition
+    read_to: dict[str, int] = field(default_factory=dict)  # where the preview ends in each ledger partition
 
     started_by: str = ""
     started_at_ms: int = 0
@@ -213,7 +213,7 @@ class Rewind:
     pause_reason: str = ""  # if it has paused by itself
     ended_at_ms: int = 0
 
-    states: dict[str, int] = field(default_factory=dict[str, int])  # the number of members with each `MemberStatus`
+    states: dict[str, int] = field(default_factory=dict)  # the number of members with each `MemberStatus`
     blocked: int = 0  # the ready members that wait for a stuck one
     is_idle: bool = True  # Nothing more happens until an operator acts. A client can stop polling.
     results: tuple[ToolTotals, ...] = ()  # the calls of `impact` by their present fate

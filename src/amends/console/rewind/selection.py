@@ -60,7 +60,7 @@ class OtherRun:
 class Retention:
     """Where the ledger begins."""
 
-    oldest: Mapping[int, int] = field(default_factory=dict[int, int])  # offsets by partition
+    oldest: Mapping[int, int] = field(default_factory=dict)  # offsets by partition
     complete_since_ms: int = 0  # Records from before this time may have been deleted. 0: none has been.
 
     def has(self, row: RunRow) -> bool:

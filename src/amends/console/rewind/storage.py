@@ -65,7 +65,7 @@ class Change:
     run: Run | None  # who answers for its decisions, once an operator has started it
     holder: str
     recent: Sequence[Rewind] = ()  # the others that have started since a given time
-    members: list[Member] = field(default_factory=list[Member])
+    members: list[Member] = field(default_factory=list)
     activity: tuple[str, Activity, str] | None = None  # for the audit trail: the operator, the action and a note
 
 

@@ -21,7 +21,7 @@ from amends.console.store.audit.entries import (
 )
 from amends.console.store.audit.older_entries import parse_risk_kinds
 from amends.console.store.audit.tables import WAITS_FOR_ATTEMPT, store_decision
-from amends.console.store.database import SHARED_ROWS, Transaction, replacing
+from amends.console.store.database import SHARED_ROWS, Transaction
 from amends.console.store.events import portable_value
 from amends.console.views.decision_outcomes import (
     APPLIED,
@@ -175,9 +175,9 @@ class DecisionWriter:
         return True
 
     def _raise_version(self, name: str, version: int) -> bool:
-        if version <= int(self.db.one("SELECT value FROM meta WHERE name = ?", name) or 0):
+        if version <= int(self.db.read_note(name) or 0):
             return False
-        self.db.insert("meta", [(name, str(version))], replacing("name", "value"))
+        self.db.write_note(name, str(version))
         return True
 
     def _insert(

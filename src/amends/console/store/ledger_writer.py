@@ -208,7 +208,7 @@ class LedgerWriter:
         sql = "SELECT count(*) FROM meta WHERE name LIKE ?"
         if before or self._db.one(sql, f"{_CHECKS_NOTE}%") < CHECKED_LANES_MAX:
             reports = encode_json(with_report(before, found.by, found.report))
-            self._db.insert("meta", [(_CHECKS_NOTE + found.lane, reports)], replacing("name", "value"))
+            self._db.write_note(_CHECKS_NOTE + found.lane, reports)
 
     def _write_copies(self, loaded: LoadedWorkflow) -> None:
         self._db.insert("events", loaded.unwritten)
@@ -336,4 +336,4 @@ def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | N
 
 def read_check_reports(db: Reader, lane: str) -> Reports:
     """Return the latest reports of a lane's compensators on their undo credentials."""
-    return parse_reports(db.one("SELECT value FROM meta WHERE name = ?", _CHECKS_NOTE + lane) or "{}")
+    return parse_reports(db.read_note(_CHECKS_NOTE + lane) or "{}")

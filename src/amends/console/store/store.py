@@ -45,7 +45,6 @@ from amends.console.store.database import (
     StoreError,
     empty_read_model,
     open_database,
-    replacing,
 )
 from amends.console.store.events import Visitor, list_misplaced, read_records
 from amends.console.store.filters import AuditQuery, DeadLetterQuery, WorkflowQuery
@@ -228,23 +227,23 @@ class Store:
         """
         with self._write_lock:
             with self.database.writing(alone=True) as db:
-                if not unless_cleared or _read_note(db, "generation") == self.generation:
+                if not unless_cleared or db.read_note("generation") == self.generation:
                     empty_read_model(db)
                     db.insert("meta", [("source", self._source), ("generation", uuid.uuid4().hex)])
-                generation = _read_note(db, "generation")
+                generation = db.read_note("generation")
             self._start_again(generation)
 
     def resume(self) -> None:
         """Accept a rebuild by another console. Call this before reading the topics from `positions`."""
         with self._write_lock, self.database.reading() as db:
-            if _read_note(db, "source") != self._source:
+            if db.read_note("source") != self._source:
                 raise StoreError(
                     "a console with another grace_ms, dead-letter prefix or trust file has rebuilt the database: "
                     "give all consoles the same settings"
                 )
             self._writer = None
             self._seen = {}
-            if (generation := _read_note(db, "generation")) != self.generation:
+            if (generation := db.read_note("generation")) != self.generation:
                 self._start_again(generation)
 
     def _start_again(self, generation: str) -> None:
@@ -256,7 +255,7 @@ class Store:
         self.changes += 1
 
     def _check_generation(self, db: Reader) -> None:
-        if self.database.is_shared and _read_note(db, "generation") != self.generation:
+        if self.database.is_shared and db.read_note("generation") != self.generation:
             self.progress.reset()
             raise StoreResetError("another console is rebuilding the database")
 
@@ -264,19 +263,19 @@ class Store:
         """Save a fact about the database itself, such as the cluster that it was read from. Raises StoreResetError."""
         with self.database.writing() as db:
             self._check_generation(db)
-            db.insert("meta", [(name, value)], replacing("name", "value"))
+            db.write_note(name, value)
 
     def claim(self, cluster_id: str, now_ms: int) -> None:
         """Note that this console follows a cluster. Raises StoreError while a console of another uses the database."""
         with self.database.writing() as db:
             db.lock("cluster")
-            at_ms, _, holder = _read_note(db, "cluster").partition(" ")
+            at_ms, _, holder = db.read_note("cluster").partition(" ")
             if holder not in ("", cluster_id) and now_ms - int(at_ms) < IN_USE_MS:
                 raise StoreError(
                     f"a console of another Kafka cluster ({holder}) has used this database within the last minute: "
                     "give each cluster its own database, or stop that console"
                 )
-            db.insert("meta", [("cluster", f"{now_ms} {cluster_id}")], replacing("name", "value"))
+            db.write_note("cluster", f"{now_ms} {cluster_id}")
 
     def announce_keys(self, keys: Set[str], now_ms: int) -> bool:
         """Note the keys that this console trusts, and return whether all consoles have trusted the same for a while."""
@@ -288,7 +287,7 @@ class Store:
         return False
 
     def read_note(self, name: str) -> str:
-        return self._read(_read_note, name)
+        return self._read(Reader.read_note, name)
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[Writer]:
@@ -477,7 +476,7 @@ class Store:
             if len(partitions) != 1 or list_misplaced(db, workflow_id):
                 return None
             partition = partitions[0].part
-            skipped = int(_read_note(db, skipped_note(partition)) or -1)
+            skipped = int(db.read_note(skipped_note(partition)) or -1)
             offsets = [offset for offset in list_offsets(db, workflow_id) if offset > skipped]
             complete_to = db.one(
                 "SELECT next FROM positions WHERE topic = ? AND part = ?", self._config.topics.ledger, partition
@@ -587,16 +586,12 @@ class Store:
 
     def _read_coverage(self, db: Reader, now_ms: int) -> Coverage:
         is_current = not self.progress.is_followed or self.progress.describe(now_ms, 0).caught_up
-        return read_coverage(db, now_ms if is_current else int(_read_note(db, "as_of_ms") or 0))
+        return read_coverage(db, now_ms if is_current else int(db.read_note("as_of_ms") or 0))
 
     def report(self, query: ReportQuery, now_ms: int) -> Report:
         """Return the amounts recovered, lost and at risk. Raises InvalidFilterError."""
         with self.database.reading() as db:
             return read_report(db, RunReader(db, self._config), query, self._read_coverage(db, now_ms), now_ms)
-
-
-def _read_note(db: Reader, name: str) -> str:
-    return str(db.one("SELECT value FROM meta WHERE name = ?", name) or "")
 
 
 def _split(records: Iterable[Record]) -> Iterator[list[Record]]:

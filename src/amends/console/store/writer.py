@@ -183,7 +183,7 @@ class Writer:
     def _note_skipped(self, record: Record, counts: Counts) -> None:
         counts.totals["unreadable", ""] += 1
         if record.topic == self._topics.ledger:
-            self._db.insert("meta", [(skipped_note(record.partition), str(record.offset))], replacing("name", "value"))
+            self._db.write_note(skipped_note(record.partition), str(record.offset))
 
     def advance(self, offsets: Mapping[TopicPartition, int]) -> None:
         """Note that the partitions have no unwritten records before these offsets."""

@@ -184,7 +184,7 @@ class ReplayedRun:
 
     entries: Sequence[LedgerEntry]
     workflow: Workflow | None = None
-    outcomes: dict[int, str] = field(default_factory=dict[int, str])  # of the operators' decisions, by offset
+    outcomes: dict[int, str] = field(default_factory=dict)  # of the operators' decisions, by offset
     ever_open: frozenset[IncidentKey] = frozenset()
 
 

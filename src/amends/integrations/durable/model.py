@@ -66,7 +66,7 @@ class Execution:
 
     state: State
     reason: str = ""
-    received: Mapping[str, bool] = field(default_factory=dict[str, bool])
+    received: Mapping[str, bool] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

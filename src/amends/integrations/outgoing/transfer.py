@@ -78,6 +78,11 @@ class Trace:
         has_failed_try = any(status >= 400 and not is_refusal(status) for status in self.statuses[:-1])
         return has_failed_try or self.tries > len(self.statuses) or self.has_hidden_try
 
+    @property
+    def redirects(self) -> tuple[int, ...]:
+        """The statuses of the redirects that came before the last response."""
+        return tuple(status for status in self.statuses[:-1] if status // 100 == 3)
+
 
 _trace: ContextVar[Trace | None] = ContextVar("amends_request_trace", default=None)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydantic import ConfigDict, SecretStr
+from pydantic import SecretStr
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsWrong
@@ -18,8 +18,6 @@ class PostgresSettings(Section):
         url: The database's URL, such as `postgresql://amends:secret@db/shop`. Separate those of several databases with
             spaces. libpq's variables and password file also apply.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     url: SecretStr | None = None
 

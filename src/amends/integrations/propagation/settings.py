@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Annotated
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator
+from pydantic import Field, SecretStr, field_validator
 
 from amends.common.config.section import Section
 from amends.kafka.settings import load_settings
@@ -24,8 +24,6 @@ class ServiceSettings(Section):
         task_ttl_ms: How long the reference on a Celery task is valid after the task is due. Keep it shorter than the
             ledger's retention.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     secrets: tuple[SecretStr, ...] = ()
     request_ttl_ms: Annotated[int, Field(ge=1_000)] = 15 * 60_000

@@ -37,7 +37,7 @@ class Token:
     value: str = field(repr=False)
     expires_at_s: float
     principal: str = ""
-    extensions: dict[str, str] = field(default_factory=dict[str, str], repr=False)
+    extensions: dict[str, str] = field(default_factory=dict, repr=False)
 
 
 class TokenCallback:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated, Self
 from urllib.parse import SplitResult, urlsplit
 
-from pydantic import ConfigDict, Field, SecretStr, field_validator, model_validator
+from pydantic import Field, SecretStr, field_validator, model_validator
 
 from amends.common.config.section import Section
 from amends.common.errors import SettingsMisfit
@@ -38,8 +38,6 @@ class SchemaRegistrySettings(Section):
         unknown_within_ms: How long a processor waits to look up an unknown schema id before it treats the record as
             unreadable.
     """
-
-    model_config = ConfigDict(extra="forbid", frozen=True)
 
     url: tuple[str, ...] = ()
     auto_register: bool = False

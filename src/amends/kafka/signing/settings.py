@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from pydantic import ConfigDict, SecretStr
+from pydantic import SecretStr
 
 from amends.common.config.section import Section
 
@@ -12,8 +12,6 @@ KEY_FILE = "AMENDS_SIGNING__KEY_FILE"
 
 class SigningSettings(Section):
     """The keys that sign and verify operator decisions. They need the `signing` extra."""
-
-    model_config = ConfigDict(extra="forbid", frozen=True, hide_input_in_errors=True)
 
     trust_file: str | None = None
     """The public file that `amends keys init` writes. If it is set, unsigned and forged decisions are ignored. Set it

@@ -36,7 +36,7 @@ class Listener:
     name: str
     port: int
     protocol: Literal["PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"]
-    settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    settings: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class BrokerSetup:
     """Extra broker configuration. The plaintext listener is always kept, because the readiness check uses it."""
 
     listeners: Sequence[Listener] = ()
-    settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    settings: Mapping[str, str] = field(default_factory=dict)
     java_options: Sequence[str] = ()
 
 

@@ -13,7 +13,7 @@ import typer
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, USAGE, Stop
 from amends.console.cli.filters import ANY_SPELLING
 from amends.console.cli.options import AsJson, Kafka, Limit, duration_ms, since_ms
-from amends.console.cli.output import format_timestamp, limit_rows, show_csv_file, show_json, show_note, show_table
+from amends.console.cli.output import format_timestamp, show_csv_file, show_json, show_note, show_table
 from amends.console.client.decide import confirm
 from amends.console.client.impact_text import format_amounts
 from amends.console.client.interface import Listing
@@ -160,7 +160,7 @@ def _read_ids(path: str | None) -> tuple[str, ...]:
 def list_rewinds(limit: Limit = 100, as_json: AsJson = False, kafka: Kafka = None) -> None:
     """List rewinds and previews, newest first."""
     with open_session(kafka) as session:
-        found = limit_rows(session.rewinds.recent(), limit)
+        found = Listing.first(session.rewinds.recent(), limit).shown()
     if as_json:
         show_json(found)
         return

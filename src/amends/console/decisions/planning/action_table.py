@@ -50,13 +50,13 @@ class ActionRow:
     label: str
     role: str = "operator"
     consequence: str = ""
-    for_kind: Mapping[str, Wording] = field(default_factory=dict[str, Wording])
+    for_kind: Mapping[str, Wording] = field(default_factory=dict)
     on_notice: str = ""
     in_bulk: str = ""
     inputs: tuple[ActionInput, ...] = (_REASON,)
     is_destructive: bool = False
     on_incident: IncidentPlanner | None = None
-    on: Mapping[Target, Planner] = field(default_factory=dict[Target, Planner])
+    on: Mapping[Target, Planner] = field(default_factory=dict)
     kinds: tuple[str, ...] = ()
 
 

@@ -56,7 +56,7 @@ class Context:
     state: StateView
     by: str
     now_ms: int
-    _histories: dict[tuple[str, int], RunHistory] = field(default_factory=dict[tuple[str, int], RunHistory])
+    _histories: dict[tuple[str, int], RunHistory] = field(default_factory=dict)
 
     def history(self, key: str, started_offset: int = UNKNOWN_OFFSET) -> RunHistory:
         """Return the history of a workflow run, or of a ledger key that belongs to no workflow."""

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from amends.console.store.audit.coverage import Coverage, merge_spans
 from amends.console.store.audit.entries import Span
-from amends.console.store.database import Reader, Transaction, replacing
+from amends.console.store.database import Reader, Transaction
 from amends.console.views.times import format_timestamp
 from amends.schemas.text import format_count
 
@@ -51,11 +51,11 @@ class Notes(Struct):
 
 
 def read_notes(db: Reader) -> Notes:
-    return json.decode(db.one("SELECT value FROM meta WHERE name = ?", _NAME) or "{}", type=Notes)
+    return json.decode(db.read_note(_NAME) or "{}", type=Notes)
 
 
 def write_notes(db: Transaction, notes: Notes) -> None:
-    db.insert("meta", [(_NAME, json.encode(notes).decode())], replacing("name", "value"))
+    db.write_note(_NAME, json.encode(notes).decode())
 
 
 def read_coverage(db: Reader, as_of_ms: int) -> Coverage:

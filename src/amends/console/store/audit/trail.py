@@ -20,7 +20,7 @@ from amends.console.store.audit.coverage import merge_spans
 from amends.console.store.audit.entries import CoverageEntry, DecisionEntry, ResultEntry, pack_amounts
 from amends.console.store.audit.notes import LedgerStart, Notes, note_unplaced, read_coverage, read_notes, write_notes
 from amends.console.store.audit.records import IgnoredRecordError, read_entry
-from amends.console.store.database import SHARED_ROWS, RowRejectedError, Transaction, replacing
+from amends.console.store.database import SHARED_ROWS, RowRejectedError, Transaction
 from amends.console.store.store import Store
 from amends.console.store.writer import StoreResetError
 from amends.kafka.records import Record
@@ -60,10 +60,10 @@ class Trail:
         """Return whether this console keeps the trail. The lease only saves work: two keepers do no harm."""
         with self._store.database.writing() as db:
             db.lock("audit keeper")
-            until_ms, _, other = (db.one("SELECT value FROM meta WHERE name = 'audit keeper'") or "0").partition(" ")
+            until_ms, _, other = (db.read_note("audit keeper") or "0").partition(" ")
             if other != holder and now_ms < int(until_ms):
                 return False
-            db.insert("meta", [("audit keeper", f"{now_ms + LEASE_MS} {holder}")], replacing("name", "value"))
+            db.write_note("audit keeper", f"{now_ms + LEASE_MS} {holder}")
         return True
 
     def complete(self, read_ledger_start: Callable[[], dict[int, LedgerStart]]) -> bool:

@@ -52,6 +52,10 @@ class Reader(ABC):
         """Return the first column of the first row, or None if there is no row."""
         return next((first for first, *_ in self.all(sql, *parameters)), None)
 
+    def read_note(self, name: str) -> str:
+        """Return the value of a row of the table `meta`, or "" if there is none."""
+        return str(self.one("SELECT value FROM meta WHERE name = ?", name) or "")
+
     def among(self, sql: str, keys: Sequence[object]) -> Iterator[Any]:
         """Run a query that ends with `IN` for any number of keys, with few statements of few different sizes."""
         for first in range(0, len(keys), 256):
@@ -82,6 +86,10 @@ class Transaction(Reader):
     def insert_row(self, table: str, on_conflict: str = "", **row: object) -> None:
         """Insert one row, given its values by column."""
         self.insert(f"{table} ({', '.join(row)})", [[*row.values()]], on_conflict)
+
+    def write_note(self, name: str, value: str) -> None:
+        """Insert or replace a row of the table `meta`."""
+        self.insert("meta", [(name, value)], replacing("name", "value"))
 
     @abstractmethod
     def lock(self, *names: str) -> None:

@@ -25,7 +25,7 @@ def link_old_runs(database: Database, config: PartitionConfig) -> None:
     """Link each stored run to its parent, once. If the console is stopped meanwhile, its next start continues."""
     while True:
         with database.reading() as db:
-            if not (after := db.one("SELECT value FROM meta WHERE name = ?", _PROGRESS)):
+            if not (after := db.read_note(_PROGRESS)):
                 return
             sql = "SELECT sort, workflow_id, run FROM runs WHERE sort > ? ORDER BY sort LIMIT ?"
             runs = db.all(sql, bytes.fromhex(after), AT_ONCE)

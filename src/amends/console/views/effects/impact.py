@@ -48,9 +48,9 @@ class Totals:
 
     workflows: int = 0
     calls: int = 0
-    amounts: dict[str, str] = field(default_factory=dict[str, str])
+    amounts: dict[str, str] = field(default_factory=dict)
     tables: tuple[RowCounts, ...] = ()  # the database rows that the calls changed
-    calls_by_currency: dict[str, int] = field(default_factory=dict[str, int])  # of the calls that have an amount
+    calls_by_currency: dict[str, int] = field(default_factory=dict)  # of the calls that have an amount
 
     @property
     def rows(self) -> int:

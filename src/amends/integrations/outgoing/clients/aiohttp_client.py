@@ -147,7 +147,7 @@ class _Transfer:
             response.status,
             lowercase(response.headers),
             None if content is None else self._decoded(response, content),
-            tuple(status for status in trace.statuses[:-1] if status // 100 == 3),
+            trace.redirects,
             response.method,
             response.url.raw_path,
             lowercase(response.request_info.headers),

@@ -115,7 +115,7 @@ class _Transfer:
     def describe(self, result: Any, trace: Trace) -> Response | None:
         if isinstance(result, Exception):
             return None
-        redirects = tuple(status for status in trace.statuses[:-1] if status // 100 == 3)
+        redirects = trace.redirects
         method = "GET" if 303 in redirects else self.method.upper()
         path = urlsplit(result.geturl() or "").path
         return Response(result.status, lowercase(result.headers), self._content, redirects, method, path)

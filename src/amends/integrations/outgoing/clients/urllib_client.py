@@ -80,7 +80,7 @@ class _Transfer:
         response = result.fp if isinstance(result, HTTPError) else result
         if not isinstance(response, HTTPResponse):
             return None
-        redirects = tuple(status for status in trace.statuses[:-1] if status // 100 == 3)
+        redirects = trace.redirects
         method = "GET" if redirects else self.method
         path = urlsplit(response.url).path
         body = _buffer(response) if isinstance(result, HTTPError) else self._content
