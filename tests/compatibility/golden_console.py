@@ -20,7 +20,8 @@ from tests.support.console_databases import new_postgres_url, postgres_program
 from tests.unit.console.store.conftest import ShopLedger
 
 from amends.console.cli.output import as_json
-from amends.console.store import IncidentQuery, Store
+from amends.console.store import Store
+from amends.console.views.read_model import IncidentFilter
 from amends.kafka.records import Record
 from amends.processors.model.config import BreakerConfig, PartitionConfig
 from amends.schemas.facts import Decision, Party, Resolution, UndoStatus
@@ -31,7 +32,7 @@ NOW_MS = 1_100_000
 
 def ask(store: Store) -> dict[str, Any]:
     """Return the answers to the main queries, as JSON."""
-    incidents = store.incidents(IncidentQuery(closed_too=True)).rows
+    incidents = store.incidents(IncidentFilter(closed_too=True)).rows
     details = [store.incident(row.incident.incident_id) for row in incidents]
     totals = store.totals()
     answers = {

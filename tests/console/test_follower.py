@@ -65,6 +65,7 @@ def current_ids(store):
 
 def test_it_reads_its_own_writes_resumes_and_rebuilds(kafka, tmp_path):
     settings = new_topics(kafka)
+    ledger = records.TopicPartition(settings.topics.ledger, 0)
     with following(settings, tmp_path) as (store, _):
         assert current_ids(store) == []
         changes = store.changes
@@ -72,10 +73,10 @@ def test_it_reads_its_own_writes_resumes_and_rebuilds(kafka, tmp_path):
         write(settings, settings.topics.workflows, ("x", b"junk"), **{"transactional.id": settings.topic_prefix})
         assert current_ids(store) == ["a"]
         assert store.changes > changes
-        assert not store.wait_for({records.TopicPartition(settings.topics.ledger, 0): 1}, 0)
+        assert store.positions()[ledger] == 1
     start(settings, "b")
     with following(settings, tmp_path) as (store, follower):
-        assert store.wait_for({records.TopicPartition(settings.topics.ledger, 0): 1}, DEADLINE_S)
+        eventually(lambda: store.positions()[ledger] > 1, DEADLINE_S)
         assert (current_ids(store), store.totals().workflows_started) == (["a", "b"], 2)
         before = store.workflows()
         store.write_note("marker", "set")

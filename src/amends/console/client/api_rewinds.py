@@ -18,7 +18,7 @@ POLL_S = 0.5
 
 
 class ApiRewinds:
-    """Implements `interface.Rewinds`."""
+    """Has the methods of `LocalRewinds` that commands use."""
 
     def __init__(self, api: ApiConnection) -> None:
         self._api = api

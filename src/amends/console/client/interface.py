@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 import typer
 
+from amends.console.actions.service import ActionService
 from amends.console.cli.exit_codes import NEEDS_ATTENTION, NOT_FOUND, USAGE, Stop, require_single_match
 from amends.console.cli.filters import known_value, seen_value
 from amends.console.cli.output import show_note
+from amends.console.client.api_actions import ApiActions
+from amends.console.client.api_rewinds import ApiRewinds
+from amends.console.client.local_rewinds import LocalRewinds
 from amends.console.client.messages import LedgerRecord, NameKind
-from amends.console.decisions.model import Action, ActionOption, ActionRequest, ActionResult, Bulk, BulkFilter, Target
-from amends.console.rewind.model import Member, MemberQuery, Rewind, Selection
 from amends.console.store.audit.coverage import Coverage
 from amends.console.store.audit.report import Report, ReportQuery
 from amends.console.store.filters import AuditQuery, WorkflowQuery
-from amends.console.store.rows import AuditRow, Case, Page, PauseRow, WaitingUndo, WorkflowRow
+from amends.console.store.rows import AuditRow, Case, PauseRow, WaitingUndo, WorkflowRow
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter, by_prefix
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.commands import Incident, WorkflowEcho
@@ -50,55 +51,8 @@ class Listing[Row]:
         return self.rows
 
 
-class Actions(Protocol):
-    """The methods of `actions.service.ActionService`."""
-
-    def options(self, target: Target, id: str, by: str = "") -> list[ActionOption]: ...
-    def perform(self, request: ActionRequest, by: str, *, dry_run: bool = False) -> ActionResult: ...
-    def perform_all(
-        self, requests: Sequence[ActionRequest], by: str, *, dry_run: bool = False
-    ) -> list[ActionResult]: ...
-    def preview(self, action: Action, filter: BulkFilter, by: str) -> Bulk: ...
-    def run(self, bulk_id: str, by: str, reason: str, evidence: str = "") -> Bulk: ...
-    def progress(self, bulk_id: str) -> Bulk: ...
-
-
-class Rewinds(Protocol):
-    """The methods of `rewind.service.RewindService` that commands use, and `poll`."""
-
-    def preview(self, selection: Selection, by: str) -> Rewind: ...
-    def get(self, rewind_id: str) -> Rewind: ...
-    def recent(self) -> list[Rewind]: ...
-    def members(
-        self, rewind_id: str, query: MemberQuery | None = None, after: str | None = None, limit: int = 50
-    ) -> Page[Member]: ...
-    def report_csv(self, rewind_id: str) -> bytes: ...
-    def leave_out(
-        self,
-        rewind_id: str,
-        by: str,
-        *,
-        workflow_ids: Collection[str] = (),
-        put_back: Collection[str] = (),
-        with_later: bool = False,
-        cannot_undo: bool = False,
-    ) -> Rewind: ...
-    def start(
-        self,
-        rewind_id: str,
-        version: int,
-        by: str,
-        reason: str,
-        *,
-        limit: int | None = None,
-        accept_irreversible: bool = False,
-    ) -> Rewind: ...
-    def pause(self, rewind_id: str, by: str) -> Rewind: ...
-    def resume(self, rewind_id: str, by: str, *, limit: int | None = None) -> Rewind: ...
-    def stop(self, rewind_id: str, by: str) -> Rewind: ...
-
-    def poll(self, rewind_id: str) -> Rewind:
-        """Let a rewind go on for a moment, and return it."""
+type Actions = ApiActions | ActionService
+type Rewinds = ApiRewinds | LocalRewinds
 
 
 class Backend(ABC):

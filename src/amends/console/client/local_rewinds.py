@@ -29,7 +29,7 @@ REPORT_EVERY_S = 5
 
 
 class LocalRewinds(RewindService):
-    """Implements `interface.Rewinds`. A rewind advances only while it is polled."""
+    """A rewind advances only while it is polled."""
 
     def recover(self) -> None:
         """Pause what an earlier command left running, and note which of its rollbacks have ended meanwhile."""

@@ -21,7 +21,7 @@ An ORM would add a dependency and CPU time per row, while the two SQL dialects d
 """
 
 from amends.console.store.database import StoreError
-from amends.console.store.filters import AuditQuery, DeadLetterQuery, IncidentQuery, InvalidCursorError, WorkflowQuery
+from amends.console.store.filters import AuditQuery, DeadLetterQuery, InvalidCursorError, WorkflowQuery
 from amends.console.store.follower import Follower
 from amends.console.store.rows import (
     AuditRow,
@@ -57,7 +57,6 @@ __all__ = [
     "Freshness",
     "IncidentChange",
     "IncidentDetail",
-    "IncidentQuery",
     "IncidentRow",
     "InvalidCursorError",
     "LaneRow",

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from amends.console.views.read_model import IncidentFilter
 from amends.schemas.commands import Phase
 
 
@@ -30,10 +29,6 @@ class WorkflowQuery:
     started_until_ms: int | None = None  # exclusive
     interrupted: bool = False
     id_prefix: str = ""
-
-
-IncidentQuery = IncidentFilter
-"""The name under which the store exports that class."""
 
 
 @dataclass(frozen=True, slots=True)

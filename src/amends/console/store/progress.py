@@ -7,13 +7,10 @@ that a request can wait for it or say how old its data is.
 from __future__ import annotations
 
 import threading
-import time
-from collections.abc import Callable
 
 from amends.console.store.rows import Freshness
 
 CURRENT_WITHIN_MS = 10_000
-LOOK_AGAIN_S = 0.05  # another console's writes notify nobody here
 
 
 class Progress:
@@ -58,19 +55,6 @@ class Progress:
     def reset(self) -> None:
         """Note that the store is empty again."""
         self._as_of_ms = None
-
-    def notify(self) -> None:
-        with self._condition:
-            self._condition.notify_all()
-
-    def wait(self, is_done: Callable[[], bool], timeout_s: float) -> bool:
-        give_up_at = time.monotonic() + timeout_s
-        while not is_done():
-            if (left_s := give_up_at - time.monotonic()) <= 0:
-                return False
-            with self._condition:
-                self._condition.wait(min(left_s, LOOK_AGAIN_S))
-        return True
 
     def catch_up(self, timeout_s: float) -> bool:
         """Wait for a round that begins after this call. Return False at once while Kafka cannot be read."""

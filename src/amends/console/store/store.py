@@ -21,7 +21,6 @@ or compacted, such as the history of incidents. A move from SQLite to PostgreSQL
 from __future__ import annotations
 
 import contextlib
-import json
 import logging
 import tempfile
 import threading
@@ -54,7 +53,6 @@ from amends.console.store.paging import Where
 from amends.console.store.progress import Progress
 from amends.console.store.rows import (
     AuditRow,
-    CallSummary,
     Case,
     Freshness,
     IncidentDetail,
@@ -92,7 +90,6 @@ from amends.kafka.signing.keyring import Keyring
 from amends.processors.aggregate.workflow import Workflow
 from amends.schemas.commands import Incident, WorkflowEcho
 from amends.schemas.facts import Resolution
-from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.serialization.codec import decode_as
 from amends.schemas.topics import Topics
 
@@ -166,7 +163,6 @@ class Store:
         """Apply records, given in offset order within each partition. Records that were applied before are skipped."""
         for batch in _split(records):
             self._write(batch)
-            self.progress.notify()
 
     def _write(self, records: Sequence[Record]) -> None:
         """Write records in one transaction. One that the database cannot hold is found by halving, and skipped."""
@@ -320,15 +316,6 @@ class Store:
         """Wait until the store has everything that is in Kafka now, and return whether it does."""
         return not self.progress.is_followed or self.progress.catch_up(timeout_s)
 
-    def wait_for(self, offsets: Mapping[TopicPartition, int], timeout_s: float = 5) -> bool:
-        """Wait until the store has the record at each offset, and return whether it does."""
-
-        def has_all() -> bool:
-            positions = self.positions()
-            return all(positions.get(tp, 0) > offset for tp, offset in offsets.items())
-
-        return self.progress.wait(has_all, timeout_s)
-
     def freshness(self) -> Freshness:
         """Return how current the store is. With a follower, this does not wait for the database."""
         if not self.progress.is_followed:
@@ -454,10 +441,6 @@ class Store:
             archive = Archive(source or self.ledger)
             return replay_run(db, archive, self._config, workflow_id, run, visit).find_run(workflow_offset)
 
-    def calls(self, workflow_id: str, workflow_offset: int) -> tuple[CallSummary, ...]:
-        """Return the calls of a run with their amounts, resources and row counts. This never needs Kafka."""
-        return self._read(workflow_queries.list_calls, self._config, workflow_id, workflow_offset)
-
     def ledger_entries(self, workflow_id: str) -> list[LedgerEntry]:
         """Return all events of a workflow id, except decisions without a valid signature.
 
@@ -517,11 +500,6 @@ class Store:
         with self.database.reading() as db:
             return divide_amounts([incident_queries.read_stake(db, row) for row in rows])
 
-    def approvals(
-        self, closed_too: bool = False, after: str | None = None, limit: int | None = PAGE
-    ) -> Page[IncidentRow]:
-        return self.incidents(IncidentFilter(closed_too, APPROVAL_INCIDENT), after, limit)
-
     def incident_records(self, query: IncidentFilter | None = None) -> list[Incident]:
         """Return the matching incidents whole, newest first."""
         return self._read(incident_queries.list_incident_records, query or IncidentFilter())
@@ -544,12 +522,6 @@ class Store:
                 find_comparison(found, _to_entries(read_records(db, found.workflow_id))),
                 tuple(WaitingStep(step.step_id, step.tool) for step in behind),
             )
-
-    def at_stake(self, incident_ids: Iterable[str]) -> tuple[Money, ...]:
-        """Return the total amount of these incidents, counting each step once."""
-        sql = incident_queries.select_stakes("t.id IN (SELECT value FROM json_each(?1))")
-        with self.database.reading() as db:
-            return incident_queries.sum_amounts(db.each(sql, json.dumps(list(incident_ids))))
 
     def dead_letters(
         self,

@@ -16,7 +16,7 @@ import contextlib
 import socket
 import ssl
 import struct
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from http import HTTPStatus
 
@@ -33,8 +33,6 @@ class ListenerReport:
     """What a probe found out about a broker's listener."""
 
     address: str
-    is_listening: bool = False
-    """Whether the address accepts connections."""
     speaks_tls: bool | None = None
     """None if the listener responded to neither TLS nor the Kafka protocol."""
     certificate_error: str = ""
@@ -50,13 +48,9 @@ def probe_listener(host: str, port: int, options: Mapping[str, str]) -> Listener
     address = f"{host}:{port}"
     speaks_tls, tls_alert, mechanisms = _probe_tls(host, port, options)
     if speaks_tls:
-        return ListenerReport(address, True, True, _verify_certificate(host, port, options), tls_alert, mechanisms)
-    with contextlib.suppress(OSError), _open_socket(host, port) as plain:
-        try:
-            mechanisms = _mechanisms(plain)
-        except (OSError, struct.error):
-            return ListenerReport(address, True)
-        return ListenerReport(address, True, False, mechanisms=mechanisms)
+        return ListenerReport(address, True, _verify_certificate(host, port, options), tls_alert, mechanisms)
+    with contextlib.suppress(OSError, struct.error), _open_socket(host, port) as plain:
+        return ListenerReport(address, False, mechanisms=_mechanisms(plain))
     return ListenerReport(address)
 
 
@@ -115,10 +109,8 @@ def _load_ca(context: ssl.SSLContext, options: Mapping[str, str]) -> None:
         context.load_default_certs()
 
 
-@contextlib.contextmanager
-def _open_socket(host: str, port: int) -> Iterator[socket.socket]:
-    with socket.create_connection((host, port), timeout=PROBE_TIMEOUT_S) as connection:
-        yield connection
+def _open_socket(host: str, port: int) -> socket.socket:
+    return socket.create_connection((host, port), timeout=PROBE_TIMEOUT_S)
 
 
 def _mechanisms(connection: socket.socket) -> tuple[str, ...]:

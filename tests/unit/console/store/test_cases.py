@@ -127,7 +127,6 @@ def test_a_parent_adds_up_its_descendants_as_the_service_saw_them(shop, read):
     assert len(rows) == 3
     at_risk = detail.case.amounts.at_risk
     assert {detail.row.at_risk, store.overview(0).at_risk, *(row.amounts for row in rows)} == {at_risk}
-    assert store.at_stake(row.incident.incident_id for row in rows) == at_risk
 
 
 def test_a_parents_incident_stakes_only_the_child_that_it_waits_for(shop, read):

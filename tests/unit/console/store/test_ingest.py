@@ -10,8 +10,9 @@ import pytest
 from tests.support.partition_ledger import contract_of
 from tests.support.signing import Keys
 
-from amends.console.store import IncidentQuery, StoreError, WorkflowQuery
+from amends.console.store import StoreError, WorkflowQuery
 from amends.console.views.decision_outcomes import CANNOT_TELL
+from amends.console.views.read_model import IncidentFilter
 from amends.kafka.records import Record, TopicPartition
 from amends.schemas.facts import Decision, Party, Resolution, StepStatus, UndoEvent, UndoStatus, WorkflowStatus
 from amends.schemas.keys import is_archive_key
@@ -20,7 +21,7 @@ from amends.schemas.topics import Topics
 
 
 def everything(store):
-    workflows, incidents = store.workflows().rows, store.incidents(IncidentQuery(closed_too=True)).rows
+    workflows, incidents = store.workflows().rows, store.incidents(IncidentFilter(closed_too=True)).rows
     return (
         [store.workflow(row.workflow_id, row.workflow_offset) for row in workflows],
         [store.incident(row.incident.incident_id) for row in incidents],
@@ -137,7 +138,7 @@ def test_pruning_keeps_what_is_open_and_does_not_lower_counters(ledger, read):
         pass
     assert [row.workflow_id for row in store.workflows().rows] == ["new", "late", "running", "stuck"]
     assert [row.key for row in store.dead_letters().rows] == ["stuck"]
-    assert store.incidents(IncidentQuery(closed_too=True)).total == 2
+    assert store.incidents(IncidentFilter(closed_too=True)).total == 2
     assert (store.ledger_entries("old"), store.holders(["ch_old"])) == ([], [])
     assert [(row.workflow_id, row.text_expired) for row in store.audit().rows] == [("settled", True)]
     assert (store.totals(), store.workflow("stuck")) == (totals, stuck)

@@ -15,7 +15,6 @@ from amends.console.decisions.recommendation import choose_leading
 from amends.console.store import (
     AuditQuery,
     DeadLetterQuery,
-    IncidentQuery,
     InvalidCursorError,
     WorkflowQuery,
     workflow_queries,
@@ -27,6 +26,7 @@ from amends.processors.throttling.circuit_breaker import Breaker, build_breaker_
 from amends.schemas.commands import Incident, IncidentState, Phase
 from amends.schemas.facts import ApprovalTerms, Decision, Party, StepEvent, StepStatus, UndoStatus, WorkflowStatus
 from amends.schemas.rules.amounts import money_of
+from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.operator_actions import Target, build_pause, build_resume, destinations
 from amends.schemas.serialization.codec import encode
 
@@ -68,7 +68,6 @@ def test_a_step_counts_once_however_many_incidents_concern_it(ledger, read):
     assert {row.cause.kind: texts(row.amounts) for row in rows} == {
         kind: ["25.00 EUR"] for kind in ("window_closing", "unreadable", "breaker_open")
     }
-    assert texts(store.at_stake(row.incident.incident_id for row in rows)) == ["25.00 EUR"]
     overview = store.overview(ledger.now_ms)
     assert texts(overview.at_risk) == ["25.00 EUR"]
     assert [each.window_closes_at_ms for each in overview.closing_windows] == [1_004_001]
@@ -95,7 +94,7 @@ def test_a_call_that_waits_for_approval_puts_nothing_at_risk(ledger, read):
     request = {"approval": ApprovalTerms("d", "ann"), "attributes": {"amount": "5000"}, "input_payload": b'{"to": 1}'}
     ledger.append(StepEvent("w", "s", "p1", 0, StepStatus.REQUESTED, "wire", **request))
     store = read()
-    (row,) = store.approvals().rows
+    (row,) = store.incidents(IncidentFilter(kind=APPROVAL_INCIDENT)).rows
     assert (texts(row.amounts), row.deadline_at_ms) == (["5,000"], 1_000_000 + 86_400_000)
     assert store.incident(row.incident.incident_id).step.arguments.text == '{"to": 1}'
     assert (store.overview(0).at_risk, store.open_counts()) == ((), (0, 1, 0))
@@ -180,7 +179,7 @@ def test_a_retry_settles_the_dead_letter_and_a_second_one_is_audited_as_ignored(
     assert [change.state for change in detail.history] == ["OPEN", "CLOSED"]
     assert store.dead_letter(letter.id).incident_open is False
     assert store.dead_letters(DeadLetterQuery(open_only=True)).total == store.incidents().total == 0
-    assert store.incidents(IncidentQuery(closed_too=True, id_prefix=letter.incident_id[:6])).total == 1
+    assert store.incidents(IncidentFilter(closed_too=True, id_prefix=letter.incident_id[:6])).total == 1
 
 
 def test_a_pause_is_audited_once_although_every_partition_has_a_copy(open_store):

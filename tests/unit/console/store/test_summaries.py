@@ -41,7 +41,7 @@ def test_the_page_shows_the_summary_and_says_why_the_rest_is_missing(ledger, rea
     assert "cannot be shown" not in read_page(store, "/workflows/show?id=w")
     setattr(store.ledger, fault, 1)
     detail = store.workflow("w")
-    assert (detail.status.phase, detail.steps, detail.calls) == ("COMPENSATED", (), store.calls("w", 0))
+    assert (detail.status.phase, detail.steps) == ("COMPENSATED", ())
     assert [(c.tool, c.undo_state, str(c.amount), c.resources) for c in detail.calls] == [
         ("pay", "undone", "7.50 EUR", (("id", "ch_w"),))
     ]
