@@ -23,7 +23,7 @@ from amends.console.cli.app import run
 from amends.console.client.local_rewinds import open_local_rewinds
 from amends.console.operations.cluster import existing_lanes
 from amends.console.rewind.model import Member, Rewind
-from amends.console.store import Page
+from amends.console.store.rows import Page
 from amends.integrations.postgres.checks import Report
 from amends.kafka import KafkaSettings
 from amends.kafka.access.connection_check import require_connection_once

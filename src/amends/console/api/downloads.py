@@ -14,7 +14,8 @@ from fastapi import Response
 
 from amends.common.clock import wall_ms
 from amends.console.decisions.approvals import parse_approval_request
-from amends.console.store import DeadLetterQuery, IncidentRow, Page, Store, StoreError, WorkflowQuery, WorkflowRow
+from amends.console.store import DeadLetterQuery, Store, StoreError, WorkflowQuery
+from amends.console.store.rows import IncidentRow, Page, WorkflowRow
 from amends.console.views.lists.csv_file import Cell, format_csv, format_csv_time
 from amends.console.views.lists.order import Order
 from amends.console.views.lists.period import InvalidFilterError

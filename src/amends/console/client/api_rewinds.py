@@ -12,7 +12,7 @@ from amends.console.client.http import ApiConnection
 from amends.console.client.messages import Acting, Reply
 from amends.console.rewind.model import Member, MemberQuery, Rewind, Selection
 from amends.console.rewind.selection import require_valid
-from amends.console.store import Page
+from amends.console.store.rows import Page
 
 POLL_S = 0.5
 

@@ -32,10 +32,11 @@ from amends.console.rewind.runner import Runner
 from amends.console.rewind.runs import Runs
 from amends.console.rewind.selection import Candidate
 from amends.console.rewind.storage import UNCLAIMED, Change, RewindStore
-from amends.console.store import Page, StoreError
+from amends.console.store import StoreError
 from amends.console.store.audit.trail import Trail
 from amends.console.store.database import Database
 from amends.console.store.database.memory import MemoryDatabase
+from amends.console.store.rows import Page
 from amends.console.views.effects.footprint import Call, RunId, RunTree, list_unsettled, list_uses, sum_calls
 from amends.console.views.effects.impact import build_impact
 from amends.console.views.effects.order import share_overwritten

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from itertools import batched, islice
 from math import inf
 
 from amends.console.decisions.incidents import Refused
@@ -234,8 +234,8 @@ def scan_others(
 
 def read_calls(runs: RunReader, rows: Sequence[RunRow]) -> Iterator[OtherRun]:
     """Yield each run with its calls, reading only a few at a time."""
-    for first in range(0, len(rows), _READ_AT_ONCE):
-        some = {row.id: row for row in rows[first : first + _READ_AT_ONCE]}
+    for batch in batched(rows, _READ_AT_ONCE, strict=False):
+        some = {row.id: row for row in batch}
         for run, footprint in runs.footprints(some).items():
             is_undoing = footprint.is_rolled_back and not footprint.has_finished_rollback
             reversals = list_reversals(runs.trees({run: footprint})[run]) if is_undoing else footprint.reversals

@@ -18,6 +18,7 @@ from amends.common.extras import install_command
 from amends.console.advisor.chat import Endpoint
 from amends.console.cli.exit_codes import FAILED, USAGE
 from amends.console.cli.options import AsJson
+from amends.console.cli.output import show_note
 from amends.inspection.discover import files, llm
 from amends.inspection.discover.batches import build_batches
 from amends.inspection.discover.model import DiscoveryError, Findings, FoundTool, Suggestion
@@ -137,7 +138,7 @@ def _choose_server(documented: str, given: str | None, connection: str) -> str:
         path = own_path or path
     if not origin:
         origin = f"https://{connection}.example"
-        _say(f"The document names no host, so no request matches the resources at {origin}. Pass --url.")
+        show_note(f"The document names no host, so no request matches the resources at {origin}. Pass --url.")
     return origin + path
 
 
@@ -175,7 +176,7 @@ def _discover(
     findings.dropped[:0] = malformed
     _write(findings, output, as_json)
     if failure:
-        _say(f"amends discover: {failure}")
+        show_note(f"amends discover: {failure}")
         raise typer.Exit(FAILED)
 
 
@@ -188,7 +189,7 @@ def _ask_llm(endpoint: Endpoint, tools: list[FoundTool]) -> tuple[list[Suggestio
     for number, batch in enumerate(batches, 1):
         where = f"request {number} of {len(batches)}"
         if len(batches) > 1:
-            _say(f"Asking the LLM about {len(batch.asked)} tools ({where}).")
+            show_note(f"Asking the LLM about {len(batch.asked)} tools ({where}).")
         try:
             found, dropped = llm.ask(endpoint, batch)
         except DiscoveryError as error:
@@ -216,15 +217,17 @@ def _write(findings: Findings, output: Path | None, as_json: bool) -> None:
     if output is not None and output.suffix.lower() == ".json" and not as_json:  # JSON has no comments
         for proposal in proposed:
             for note in proposal.to_check:
-                _say(f"Check {proposal.name}: {note}")
+                show_note(f"Check {proposal.name}: {note}")
         for why in findings.uncovered.values():
-            _say(f"{files.UNCOVERED} {why}")
+            show_note(f"{files.UNCOVERED} {why}")
     for why in findings.dropped:
-        _say(f"Dropped from the LLM's answer: {why}")
+        show_note(f"Dropped from the LLM's answer: {why}")
     if findings.resources or findings.uncovered:
-        _say(f"Resources: {len(findings.resources)}. Writing operations that none undoes: {len(findings.uncovered)}.")
+        show_note(
+            f"Resources: {len(findings.resources)}. Writing operations that none undoes: {len(findings.uncovered)}."
+        )
     total = len(findings.proposals) + len(findings.without_proposal)
-    _say(f"Proposals for {len(findings.proposals)} of {total} tools. None has any effect until you accept it.")
+    show_note(f"Proposals for {len(findings.proposals)} of {total} tools. None has any effect until you accept it.")
 
 
 def _endpoint(url: str | None, model: str | None, key_variable: str | None) -> Endpoint | None:
@@ -258,14 +261,10 @@ def _checked(connection: str) -> str:
     return connection
 
 
-def _say(message: str) -> None:
-    typer.echo(escape_line(message), err=True)
-
-
 @contextlib.contextmanager
 def _reporting_errors() -> Iterator[None]:
     try:
         yield
     except (DiscoveryError, ContractError) as error:
-        _say(f"amends discover: {error.message if isinstance(error, ContractError) else error}")
+        show_note(f"amends discover: {error.message if isinstance(error, ContractError) else error}")
         raise typer.Exit(USAGE) from None

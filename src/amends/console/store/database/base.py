@@ -17,6 +17,7 @@ from collections import namedtuple
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from functools import cache
+from itertools import batched
 from operator import itemgetter
 from typing import Any
 
@@ -58,8 +59,7 @@ class Reader(ABC):
 
     def among(self, sql: str, keys: Sequence[object]) -> Iterator[Any]:
         """Run a query that ends with `IN` for any number of keys, with few statements of few different sizes."""
-        for first in range(0, len(keys), 256):
-            some = keys[first : first + 256]
+        for some in batched(keys, 256, strict=False):
             size = next(size for size in (1, 8, 64, 256) if size >= len(some))
             padded = [*some, *[some[0]] * (size - len(some))]
             yield from _name_rows(self._run(f"{sql} ({', '.join('?' * size)})", padded))

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import batched
 from typing import Protocol
 
 from amends.console.store.database import StoreError
@@ -95,9 +96,8 @@ class Archive:
             oldest = self._find_oldest(run.partition)
             wanted[run.partition] |= {at: (run, context) for at, context in run.contexts().items() if at >= oldest}
         for partition, owners in wanted.items():
-            offsets = sorted(owners)
-            for first in range(0, len(offsets), FETCHED_AT_ONCE):
-                for record in self._read(partition, offsets[first : first + FETCHED_AT_ONCE]):
+            for offsets in batched(sorted(owners), FETCHED_AT_ONCE, strict=False):
+                for record in self._read(partition, offsets):
                     yield record, *owners[record.offset]
 
     def _find_oldest(self, partition: int) -> int:

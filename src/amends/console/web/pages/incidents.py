@@ -15,7 +15,8 @@ from amends.console.decisions.recommendation import can_retry_help, choose_leadi
 from amends.console.decisions.runbook import RUNBOOK
 from amends.console.rewind.model import RewindStatus
 from amends.console.rewind.records import describe_record
-from amends.console.store import IncidentDetail, Store
+from amends.console.store import Store
+from amends.console.store.rows import IncidentDetail
 from amends.console.views.incident_versions import is_open
 from amends.console.views.lists.order import INCIDENT_KEYS
 from amends.console.views.prevention import find_prevention

@@ -13,7 +13,8 @@ from amends.console.auth.origins import safe_return_path
 from amends.console.decisions.model import Action, Target
 from amends.console.decisions.runbook import RUNBOOK
 from amends.console.rewind.labels import is_open
-from amends.console.store import CauseRow, WorkflowQuery
+from amends.console.store import WorkflowQuery
+from amends.console.store.rows import CauseRow
 from amends.console.views.read_model import IncidentFilter
 from amends.console.web.display.charts import Series, build_chart
 from amends.console.web.display.times import format_local
