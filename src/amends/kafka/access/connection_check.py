@@ -96,11 +96,11 @@ def require_connection(settings: KafkaSettings, deadline_ms: int = REQUEST_MS) -
     ConnectionCheck(settings).topics(deadline_ms)
 
 
-def require_connection_once(settings: KafkaSettings, deadline_ms: int = REQUEST_MS) -> None:
+def require_connection_once(settings: KafkaSettings) -> None:
     """Like `require_connection`, but skip the check if the same servers and options have already passed it."""
     known = (settings.bootstrap_servers, tuple(sorted(settings.options.items())))
     if known not in _ACCEPTED:
-        require_connection(settings, deadline_ms)
+        require_connection(settings)
         _ACCEPTED.add(known)
 
 

@@ -8,6 +8,7 @@ import contextlib
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from operator import attrgetter
 
 from amends.kafka.ledger_cache.tail_or_seek import TailCredit, after_read
@@ -27,19 +28,15 @@ _offset_of = attrgetter("offset")
 ReadResult = list[Record] | Exception
 
 
+@dataclass(eq=False, slots=True)
 class PendingRead:
     """A pending read. `give_up_at` is in monotonic seconds. `complete` receives the result, once."""
 
-    __slots__ = ("complete", "from_offset", "give_up_at", "key", "to_offset")
-
-    def __init__(
-        self, key: bytes, from_offset: int, to_offset: int, give_up_at: float, complete: Callable[[ReadResult], None]
-    ) -> None:
-        self.key = key
-        self.from_offset = from_offset
-        self.to_offset = to_offset
-        self.give_up_at = give_up_at
-        self.complete = complete
+    key: bytes
+    from_offset: int
+    to_offset: int
+    give_up_at: float
+    complete: Callable[[ReadResult], None]
 
     def complete_after(self, older: concurrent.futures.Future[list[Record]], cached: list[Record]) -> None:
         """Complete the read with the older records from the topic, followed by those from the index."""

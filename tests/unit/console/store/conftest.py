@@ -10,7 +10,7 @@ import pytest
 from tests.support.empty_stores import DATABASES, empty_database
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.console.store import Store
+from amends.console.store import Store, workflow_queries
 from amends.kafka.errors import ReadTimedOut
 from amends.kafka.records import Record
 from amends.processors.model.config import BreakerConfig, PartitionConfig
@@ -105,3 +105,8 @@ def read(ledger, open_store):
         return store
 
     return catch_up
+
+
+def list_calls(store, workflow_id, workflow_offset):
+    """Return the calls of a run as the database holds them, without Kafka."""
+    return store._read(workflow_queries.list_calls, store._config, workflow_id, workflow_offset)

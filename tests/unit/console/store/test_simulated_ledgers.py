@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.simulation.ledger_history import Case
 from tests.simulation.run import SINCE, Run, draw_scenario
-from tests.unit.console.store.conftest import FakeKafka
+from tests.unit.console.store.conftest import FakeKafka, list_calls
 
 from amends.console.store import ledger_writer
 from amends.kafka.records import Record
@@ -71,6 +71,9 @@ def test_rows_that_follow_each_change_equal_rows_that_are_written_whole(seed, op
             assert dump_rows(changed) == dump_rows(whole), records[-1]
     for row in whole.workflows(limit=1_000).rows:
         name = row.workflow_id, row.workflow_offset
-        assert (changed.workflow(*name), changed.calls(*name)) == (whole.workflow(*name), whole.calls(*name))
+        assert (changed.workflow(*name), list_calls(changed, *name)) == (
+            whole.workflow(*name),
+            list_calls(whole, *name),
+        )
         assert changed.ledger_entries(name[0]) == whole.ledger_entries(name[0])
         assert changed.ledger_offsets(name[0]) == whole.ledger_offsets(name[0])

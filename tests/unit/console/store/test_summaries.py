@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.support.console_pages import read_page
 from tests.support.partition_ledger import contract_of
+from tests.unit.console.store.conftest import list_calls
 
 from amends.console.store import PayloadsUnavailableError
 from amends.console.store.database import RowRejectedError
@@ -41,7 +42,7 @@ def test_the_page_shows_the_summary_and_says_why_the_rest_is_missing(ledger, rea
     assert "cannot be shown" not in read_page(store, "/workflows/show?id=w")
     setattr(store.ledger, fault, 1)
     detail = store.workflow("w")
-    assert (detail.status.phase, detail.steps) == ("COMPENSATED", ())
+    assert (detail.status.phase, detail.steps, detail.calls) == ("COMPENSATED", (), list_calls(store, "w", 0))
     assert [(c.tool, c.undo_state, str(c.amount), c.resources) for c in detail.calls] == [
         ("pay", "undone", "7.50 EUR", (("id", "ch_w"),))
     ]
