@@ -48,6 +48,7 @@ class OpenWrites:
     """The open writes of one scope's calls. Not thread-safe: the caller holds the scope's lock.
 
     Attributes:
+        is_used: Whether a tool has written in a transaction, or another scope may have. If not, `mark` does nothing.
         lost: The steps with a write that was rolled back, or that another scope has not seen committed.
         rolled_back: Those of them that this scope has seen rolled back, oldest first.
         dropped: The steps whose transaction this try or the last has seen rolled back, even if their tools did not
@@ -58,6 +59,7 @@ class OpenWrites:
     """
 
     def __init__(self) -> None:
+        self.is_used = False
         self.lost: set[str] = set()
         self.rolled_back: dict[str, None] = {}
         self.dropped: set[str] = set()
@@ -73,6 +75,7 @@ class OpenWrites:
 
     def remember(self, event: Fact) -> None:
         """Note another scope's event."""
+        self.is_used = True
         follow_commits(self.lost, event)
         if isinstance(event, StepEvent) and event.status in (*MAY_HAVE_EFFECT, StepStatus.STARTED):
             self._note_lost_row(event.step_id, event.attributes)
@@ -93,6 +96,7 @@ class OpenWrites:
 
     def begin(self, step_id: str, *, is_certain: bool) -> None:
         """Note that a running tool has written in a transaction, or may have."""
+        self.is_used = True
         self.open[step_id] += 1
         if is_certain:
             self._certain.add(step_id)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable, Mapping
+from operator import attrgetter
 from typing import Protocol
 
 from amends.integrations.agents.conversation.notes import CallWithoutStep, Note, read_note
@@ -235,7 +236,7 @@ class Journal:
                     self._dropped.add(call._step_id)
 
     def has_failed_call(self) -> bool:
-        return not all(call.succeeded for call in self.calls())
+        return not all(map(attrgetter("succeeded"), self.calls()))
 
     def has_unknown(self) -> bool:
         """Return whether the outcome of a call with a contract is unknown."""

@@ -36,6 +36,7 @@ class PausedCalls:
     """Checks a task's calls against those of its thread's open tasks, as of their latest `read`.
 
     Attributes:
+        has_read: Whether any open task has been read. Without that or `how_to_name`, no call needs a check.
         how_to_name: What the user can do if the framework has generated the thread's id for this task, or "".
     """
 
@@ -43,7 +44,7 @@ class PausedCalls:
         self.how_to_name = ""
         self._writes = writes
         self._id = workflow_id
-        self._has_read = False
+        self.has_read = False
         self._paused: set[str] = set()
         self._reported: set[tuple[str, str]] = set()  # each is a task and a tool of the new task
         self._reported_unchecked: set[tuple[str, str]] = set()
@@ -55,7 +56,7 @@ class PausedCalls:
             for event in read_calls(ledger, task)
             if (contract := decoded_contract(event.contract))
         ]
-        self._has_read = True
+        self.has_read = True
         self._writes.replace(self._list(task.workflow_id), writes)
         if progress == "paused":
             self._paused.add(task.workflow_id)
@@ -69,8 +70,6 @@ class PausedCalls:
 
     def find_conflict(self, call: Call) -> EarlierTaskOpen | None:
         """Return the error for a call that an open task's rollback would revert, or None. Warn of one that it might."""
-        if not (self._has_read or self.how_to_name):
-            return None
         # A finished task has no rollback ahead that could revert this call.
         earlier = [each for each in self._list() if each.progress != "finished"]
         if not (earlier or self._paused or self.how_to_name):

@@ -96,7 +96,7 @@ class CallIndex:
     def end(self, event: StepEvent) -> None:
         """Apply the outcome of an attempt."""
         write = self._own.get(event.attempt)
-        if write is not None and not write.has_succeeded:
+        if write is not None and (write.outcome is None or not write.has_succeeded):
             write.outcome = event
 
     def drop(self, attempt: str) -> None:
