@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Outgoing
-from amends.processors.model.state import Header
+from amends.processors.model.state.header import Header, Job
 from amends.processors.store.ended_jobs import ID_BYTES, EndedJobs
 from amends.processors.store.thread_index import THREAD_OVERHEAD_BYTES, ThreadIndex
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -29,7 +29,9 @@ Changes = list[tuple[bytes, bytes | None]]
 def _fill_jobs(count: int, now_ms: int) -> tuple[Figures, Changes]:
     jobs = EndedJobs(ROOM_BYTES)
     for number in range(count):
-        header = Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, closed_at_ms=now_ms, remember_for_ms=14 * DAY_MS)
+        header = Header(
+            f"job-{number}", 0, phase=Phase.SUCCEEDED, closed_at_ms=now_ms, job=Job(remember_for_ms=14 * DAY_MS)
+        )
         jobs.add(header, now_ms)
     changes = list(jobs.changes())
     # A new job is the usual and the slowest case, because its lookup searches a whole bucket.

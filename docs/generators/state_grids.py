@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from amends.processors.model.state import StoredIncident
+from amends.processors.model.state.base import StoredIncident
 
 Grid = tuple[list[str], list[list[str]]]
 """Head and rows; the first cell of each is the name of the row."""

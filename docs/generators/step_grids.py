@@ -9,7 +9,7 @@ from itertools import product
 from docs.generators.state_grids import Grid, change, grid
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.processors.model.state import Attempt, AttemptState, CallStatus, Step
+from amends.processors.model.state.step import Attempt, AttemptState, CallStatus, Step
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps import call_attempts
 from amends.processors.steps.reconciliation import RESENDS_MAX, ReconciliationStage, next_reconciliation_stage
@@ -123,7 +123,7 @@ def _undo_in_words(step: Step) -> str:
     undo = step.undo
     granted = f" {undo.attempt}" if undo.state.value in ("due", "open") else ""
     generation = f" of generation {undo.generation}" if undo.generation else ""
-    waits = f", then {undo.pending}" if undo.pending else ""
+    waits = f", then {undo.decision.pending}" if undo.decision.pending else ""
     return undo.state.value.upper() + granted + generation + waits
 
 
@@ -176,7 +176,9 @@ def ladder_grid() -> Grid:
             stage = next_reconciliation_stage(step, CallStatus.UNKNOWN, contract, marked=marked, now_ms=10**6).stage
             rungs.append(stage.value)
             step = (
-                replace(step, probes=99) if stage is ReconciliationStage.PROBE else replace(step, resends=RESENDS_MAX)
+                step.with_reconciliation(probes=99)
+                if stage is ReconciliationStage.PROBE
+                else step.with_reconciliation(resends=RESENDS_MAX)
             )
         return ", ".join(rungs)
 

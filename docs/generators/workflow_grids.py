@@ -9,7 +9,7 @@ from docs.generators.state_grids import Grid, change, grid
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.processors.model import config
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.throttling import circuit_breaker
 from amends.processors.transitions import failure_detection
 from amends.schemas.attributes.children import AS_OF, CHILD_STARTED_OFFSET

@@ -22,8 +22,9 @@ from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.same_record import may_share_resource, named_records
-from amends.processors.model.state import ABSENT, NO_EFFECT, PRESENT, UNDO_DEAD, DataFlow, Step, replace, truncate_text
-from amends.processors.model.step_notes import with_notes
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, DataFlow, Step
+from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.model.step_queries import call_status, find_open_incident, settles_at_ms
 from amends.processors.steps.call_attempts import with_incident, without_incident
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
@@ -41,45 +42,47 @@ _NOT_ANALYSED = DataFlow((UNKNOWN_ID,), ())
 
 
 def is_abandoned(step: Step) -> bool:
-    return step.notes.undone_alone or step.notes.left_in_place is not None
+    return step.abandonment.undone_alone or step.abandonment.left_in_place is not None
 
 
 def follow_its_call(workflow: Workflow, job: Step) -> Step:
     """Return a child's step, marked if the call that queued it is undone alone, and no kept call has queued it too."""
-    call = workflow.find(job.queued_by)
-    if call is None or not call.notes.undone_alone:
+    call = workflow.find(job.job.queued_by)
+    if call is None or not call.abandonment.undone_alone:
         return job
-    calls = (workflow.find(each.queued_by) for each in workflow.steps if each.tool_name == job.tool_name)
-    is_wanted = any(each.is_cut_off or not workflow.is_marked_step(each) for each in filter(None, calls))
-    return job if is_wanted else with_notes(job, undone_alone=True)
+    calls = (workflow.find(each.job.queued_by) for each in workflow.steps if each.tool_name == job.tool_name)
+    is_wanted = any(each.chat.is_cut_off or not workflow.is_marked_step(each) for each in filter(None, calls))
+    return job if is_wanted else job.with_abandonment(undone_alone=True)
 
 
 def is_given_up(step: Step) -> bool:
     """Whether a call is left in place and nothing more can be learnt about it, so that a success need not wait."""
-    return step.notes.left_in_place is not None and find_open_incident(step.incidents, "unknown") is not None
+    return step.abandonment.left_in_place is not None and find_open_incident(step.incidents, "unknown") is not None
 
 
 def find_released(workflow: Workflow) -> set[int]:
     """Return the unresolved abandoned calls for which the reported success does not wait."""
     steps = (workflow.steps[number] for number in workflow.outstanding | workflow.unsure)
-    abandoned = (step for step in steps if step.reply_at_ms and is_abandoned(step))
+    abandoned = (step for step in steps if step.reconciliation.reply_at_ms and is_abandoned(step))
     return {step.number for step in abandoned if not _is_resolved_soon(workflow, step)}
 
 
 def _is_resolved_soon(workflow: Workflow, step: Step) -> bool:
     contract = workflow.contract_of(step)
-    if step.number in workflow.live or step.is_cut_off:
+    if step.number in workflow.live or step.chat.is_cut_off:
         return True
-    if settles_at_ms(step, contract) + PROMPT_MS > step.reply_at_ms or workflow.is_behind_operator(step):
+    if settles_at_ms(step, contract) + PROMPT_MS > step.reconciliation.reply_at_ms or workflow.is_behind_operator(step):
         return False
     if step.undo is not None:
         return step.undo.state is not UNDO_DEAD and step.undo.attempt == 0
     # A probe that has met an outage is not counted among the step's probes.
-    is_down = step.overdue_at_ms > 0 and workflow.header.finishes_calls
-    has_tried = step.resends > 0 or step.probes > step.probes_before or is_down
+    is_down = step.outage.overdue_at_ms > 0 and workflow.header.finishes_calls
+    has_tried = (
+        step.reconciliation.resends > 0 or step.reconciliation.probes > step.reconciliation.probes_before or is_down
+    )
     is_marked = step.number in workflow.marked
     stage = next_reconciliation_stage(
-        step, call_status(step), contract, marked=is_marked, now_ms=step.reply_at_ms
+        step, call_status(step), contract, marked=is_marked, now_ms=step.reconciliation.reply_at_ms
     ).stage
     return not has_tried and stage is not ReconciliationStage.INCIDENT
 
@@ -87,17 +90,17 @@ def _is_resolved_soon(workflow: Workflow, step: Step) -> bool:
 def release(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     """Return a step that is followed up after the success. If nothing can be learnt or undone, it is reported now."""
     contract = workflow.contract_of(step)
-    step = replace(step, handled=True, optional=False)
+    step = step.with_handling(handled=True, optional=False)
     can_probe = contract is not None and contract.probe is not None
     return step if can_probe or step.number in workflow.marked else reported(step, offset, at_ms)
 
 
 def review(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
     """Return an abandoned step after an event about it. Its output may only now show that a later call uses it."""
-    if step.notes.undone_alone and step.undo is None and (why := why_left_in_place(workflow, step, at_ms)):
-        step = with_notes(step, undone_alone=False, left_in_place=truncate_text(why))
+    if step.abandonment.undone_alone and step.undo is None and (why := why_left_in_place(workflow, step, at_ms)):
+        step = step.with_abandonment(undone_alone=False, left_in_place=truncate_text(why))
         step = without_incident(step, undo_window.CLOSING, at_ms, "the call is left in place")
-    if step.notes.left_in_place is None or workflow.is_marked_step(step):
+    if step.abandonment.left_in_place is None or workflow.is_marked_step(step):
         return step
     status = call_status(step)
     if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
@@ -110,31 +113,31 @@ def is_set_again(workflow: Workflow, step: Step) -> bool:
 
     That is assumed once a chat has gone on after an interruption, because a probe cannot tell its retry's write apart.
     """
-    if workflow.header.interruption in (TOLD, SETTLED) and named_records(step):
+    if workflow.header.chat.interruption in (TOLD, SETTLED) and named_records(step):
         return True
     retries = later_equal_calls(workflow, step) if named_records(step) else []
-    return any(not (is_abandoned(each) or each.handled or workflow.is_marked_step(each)) for each in retries)
+    return any(not (is_abandoned(each) or each.handling.handled or workflow.is_marked_step(each)) for each in retries)
 
 
 def without_report(step: Step, at_ms: int) -> Step:
     """Close the incident of a step that proved to have had no effect."""
     closed = without_incident(step, ABANDONED_CALL, at_ms, _NO_EFFECT)
-    return step if closed is step else replace(closed, is_report_withdrawn=True)
+    return step if closed is step else closed.with_handling(is_report_withdrawn=True)
 
 
 def reported(step: Step, offset: int, at_ms: int) -> Step:
     """Return a step that is left in place with its incident, unless an operator has already acknowledged that."""
-    if not step.is_report_withdrawn and any(each.kind == ABANDONED_CALL for each in step.incidents):
+    if not step.handling.is_report_withdrawn and any(each.kind == ABANDONED_CALL for each in step.incidents):
         return step
     is_certain = call_status(step) is PRESENT and step.origin is not Origin.UNCLEAR
     effect = "took effect" if is_certain else "may have taken effect"
     reason = f"the agent got no result from {step.tool_name} and went on without it, but the call {effect}"
-    why = step.notes.left_in_place or "the program caught its error and may rely on it"
+    why = step.abandonment.left_in_place or "the program caught its error and may rely on it"
     reason += f". It was not undone, because {why}"
-    if step.is_taken_for_failed:
+    if step.job.is_taken_for_failed:
         reason = f"the job went on after {step.tool_name} or the transaction around it had failed, but the call "
         reason += f"{effect}. If you keep it, correct the job's records, or a later job may make it again"
-    step = replace(step, is_report_withdrawn=False)
+    step = step.with_handling(is_report_withdrawn=False)
     return with_incident(step, ABANDONED_CALL, truncate_text(reason), offset, at_ms)
 
 
@@ -155,10 +158,10 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
     for other in workflow.steps:
         if other.number == step.number or call_status(other) is ABSENT:
             continue
-        may_be_finished = other.is_cut_off and not step.is_cut_off and other.tool_name != step.tool_name
+        may_be_finished = other.chat.is_cut_off and not step.chat.is_cut_off and other.tool_name != step.tool_name
         if workflow.is_marked_step(other) and not may_be_finished:
             continue
-        if other.queued_by:
+        if other.job.queued_by:
             continue  # the call that queued it stands for it
         if other.tool_name == contract.undo.agent_tool:
             continue  # `agent_undo` decides whether the agent has undone the call itself
@@ -166,7 +169,7 @@ def why_left_in_place(workflow: Workflow, step: Step, at_ms: int) -> str:
             return f"its undo could also revert {other.tool_name} (step {other.step_id})"
         if other.first_offset > step.first_offset and _builds_on(other, step, contract, target):
             return f"the later call {other.tool_name} (step {other.step_id}) uses or overwrites its resource"
-    return BUILT_ON_REASON if step.is_built_on else ""
+    return BUILT_ON_REASON if step.chat.is_built_on else ""
 
 
 def _shares_undo(workflow: Workflow, step: Step, other: Step) -> bool:

@@ -20,21 +20,12 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import (
-    NOWHERE,
-    WITHOUT_EFFECT,
-    Attempt,
-    AttemptState,
-    CallStatus,
-    ClosedBy,
-    Step,
-    Undo,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.step import WITHOUT_EFFECT, Attempt, AttemptState, CallStatus, Step
+from amends.processors.model.state.undo import ClosedBy, Undo, UndoState
 from amends.processors.model.step_queries import call_status, first_sent, has_open_attempt, outstanding_status
 from amends.processors.steps import call_attempts
+from amends.schemas._record import replace
 from amends.schemas.contract import Idempotency
 from amends.schemas.later_updates import NO_WARNINGS
 from amends.schemas.rules.data_flow import UndoTargetIds, id_digest
@@ -127,7 +118,7 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
     closed: dict[frozenset[str], Step] = {}
     # In a rollback to a savepoint, the call may already have closed a child's step with the same target.
     spent = {
-        each for call in workflow.header.relative_calls if call.step_id == canceller.step_id for each in call.spent_on
+        each for call in workflow.header.relatives.calls if call.step_id == canceller.step_id for each in call.spent_on
     }
     for step in sorted((workflow.steps[n] for n in numbers), key=lambda s: s.first_offset, reverse=True):
         ids = workflow.coverage.target_of(step).names
@@ -191,11 +182,11 @@ def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int, by: ClosedBy 
         state=span.state,
         covered_before=span.since,
         over_offset=span.until,
-        by_agent_at_ms=span.by_agent_at_ms,
         evidence=evidence,
         warnings=NO_WARNINGS,
         closed_by=None if span.state is UndoState.LOSS else by,
         version=undo.version + 1,
+        overlap=replace(undo.overlap, by_agent_at_ms=span.by_agent_at_ms),
     )
     for incident in step.incidents:
         if incident.kind != "contradiction":

@@ -12,8 +12,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NOWHERE, PRESENT, AttemptState, Step, replace
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import PRESENT, AttemptState, Step
 from amends.processors.model.step_queries import call_status
+from amends.schemas._record import replace
 from amends.schemas.contract import Contract, stays_after_undo, undo_reads_output
 from amends.schemas.keys import instance_of, is_attempt_of
 from amends.schemas.rules.data_flow import VALUE
@@ -33,9 +35,11 @@ def note_unanswered(workflow: Workflow, step_ids: Iterable[str]) -> None:
         if contract is not None and contract.undo is not None:
             is_harmless = _is_harmless(workflow, step, contract)
             if not (is_harmless or is_run_again(step.tool_name)) and _was_caught(workflow, step):
-                step = replace(step, is_taken_for_failed=True)
-        if is_job and not step.handled and call_status(step) is not PRESENT:
-            step = replace(step, handled=True, is_harmless=is_harmless)
+                step = replace(step, job=replace(step.job, is_taken_for_failed=True))
+        if is_job and not step.handling.handled and call_status(step) is not PRESENT:
+            step = replace(
+                step, handling=replace(step.handling, handled=True), job=replace(step.job, is_harmless=is_harmless)
+            )
         workflow.put(step)
 
 
@@ -57,11 +61,11 @@ def _has_cancelled(workflow: Workflow, step: Step, contract: Contract) -> bool:
 
 def _was_caught(workflow: Workflow, step: Step) -> bool:
     """Whether a try has gone on without the call's result. If that try ended instead, its retry may have looked."""
-    if any(is_attempt_of(each.name, workflow.header.instance) for each in step.attempts):
+    if any(is_attempt_of(each.name, workflow.header.lease.instance) for each in step.attempts):
         return True
-    if not step.resends and any(each.state is AttemptState.SUCCEEDED for each in step.attempts):
+    if not step.reconciliation.resends and any(each.state is AttemptState.SUCCEEDED for each in step.attempts):
         return True  # an earlier try has got the result, and has rolled its record of it back
-    regular = (each for it in workflow.steps[step.number :] if not it.is_on_error for each in it.attempts)
+    regular = (each for it in workflow.steps[step.number :] if not it.job.is_on_error for each in it.attempts)
     later = {instance_of(each.name): each.started_offset for each in regular}  # by try
     return any(later.get(instance_of(each.name), NOWHERE) > each.ended_offset for each in step.attempts)
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from amends.processors.model.state import (
-    Step,
-)
+from amends.processors.model.state.step import Step
 from amends.schemas.contract import Effect, UndoTerms
 from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, newly_made, target_of
 

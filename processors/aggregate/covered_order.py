@@ -22,8 +22,10 @@ from amends.processors.aggregate import agent_undo, covered_steps
 from amends.processors.aggregate.dependency_graph import DependencyGraph
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model import undo_window
-from amends.processors.model.state import ABSENT, CLOSED_UNDO, Step, replace
+from amends.processors.model.state.step import ABSENT, Step
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.model.step_queries import call_status, undo_arguments_for
+from amends.schemas._record import replace
 
 
 def with_alone_flag(workflow: WorkflowView, step: Step, at_ms: int) -> Step:
@@ -40,7 +42,11 @@ def with_alone_flag(workflow: WorkflowView, step: Step, at_ms: int) -> Step:
         and not any(covered_steps.is_in_doubt(coverer) for coverer in above)
         and _is_built_on_later(workflow, step, above[-1], at_ms)
     )
-    return step if alone is undo.alone else replace(step, undo=replace(undo, alone=alone))
+    return (
+        step
+        if alone is undo.overlap.alone
+        else replace(step, undo=replace(undo, overlap=replace(undo.overlap, alone=alone)))
+    )
 
 
 def _has_own_undo(workflow: WorkflowView, step: Step, at_ms: int) -> bool:

@@ -44,7 +44,9 @@ from amends.processors.aggregate.agent_undo import (
 )
 from amends.processors.aggregate.safeguards.relative_undos import find_doubts
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import NOWHERE, AttemptState, CallStatus, ClosedBy, Step, Undo, UndoState, replace
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import AttemptState, CallStatus, Step
+from amends.processors.model.state.undo import ClosedBy, Undo, UndoState
 from amends.processors.model.step_queries import (
     call_status,
     has_open_attempt,
@@ -53,6 +55,7 @@ from amends.processors.model.step_queries import (
     settles_at_ms,
 )
 from amends.processors.steps import undo_attempts
+from amends.schemas._record import replace
 from amends.schemas.contract import Contract, Effect, Idempotency, does_calls_later
 
 COVERERS_MAX = 64
@@ -124,7 +127,7 @@ def _covering(workflow: WorkflowView, step: Step, *, alone_too: bool = False) ->
     """Yield the steps whose undo may close this one."""
     if not can_be_closed(workflow, step):
         return
-    goes_first = is_in_doubt(step) or (step.undo is not None and step.undo.alone and not alone_too)
+    goes_first = is_in_doubt(step) or (step.undo is not None and step.undo.overlap.alone and not alone_too)
     for coverer in _coverers(workflow, step):
         if covers_now(workflow, coverer) and (is_in_doubt(coverer) or not goes_first):
             yield coverer
@@ -150,7 +153,7 @@ def let_settle_first(workflow: WorkflowView, step: Step) -> None:
     settled_ms = settles_at_ms(step, contract) if can_be_closed(workflow, step) else 0
     if own is not None and own.started and _may_have_taken(own) and contract is not None and contract.undo is not None:
         given_up_ms = max((incident.opened_at_ms for incident in step.incidents), default=0)
-        settled_ms = max(settled_ms, given_up_ms + contract.undo.settle_ms, own.accepted_until_ms)
+        settled_ms = max(settled_ms, given_up_ms + contract.undo.settle_ms, own.acceptance.until_ms)
     for coverer in may_cover(workflow, step) if settled_ms else ():
         undo = coverer.undo
         if undo is not None and undo.state is UndoState.DUE and undo.not_before_ms < settled_ms:
@@ -183,9 +186,9 @@ def _undoings(workflow: WorkflowView, step: Step, *, surely: bool = True) -> Ite
     """Yield each covering step that was undone, by amends or by the agent, with the offsets of that undo."""
     for coverer in _coverers(workflow, step, surely=surely):
         undo = coverer.undo
-        if undo is not None and (_has_taken(undo) or undo.by_agent_at_ms):
+        if undo is not None and (_has_taken(undo) or undo.overlap.by_agent_at_ms):
             state = UndoState.UNDONE if _has_taken(undo) else UndoState.LOSS
-            yield coverer, UndoneSpan(_taken_from(undo), undo.over_offset, undo.by_agent_at_ms, state)
+            yield coverer, UndoneSpan(_taken_from(undo), undo.over_offset, undo.overlap.by_agent_at_ms, state)
     for coverer, canceller in _kept_and_cancelled(workflow, step, surely=surely):
         is_sure = call_status(canceller) is CallStatus.PRESENT and workflow.coverage.each_send_names(canceller, coverer)
         if is_sure and not _is_taken_back(workflow, canceller):
@@ -203,7 +206,7 @@ def _is_taken_back(workflow: WorkflowView, canceller: Step) -> bool:
 
 def _is_kept(workflow: WorkflowView, step: Step) -> bool:
     """Whether amends leaves the step in place: it is not marked for compensation, or was accepted as a loss."""
-    is_lost = step.undo is not None and step.undo.state is UndoState.LOSS and not step.undo.by_agent_at_ms
+    is_lost = step.undo is not None and step.undo.state is UndoState.LOSS and not step.undo.overlap.by_agent_at_ms
     return is_lost or step.number not in workflow.marked
 
 
@@ -266,7 +269,7 @@ def _was_made_before(step: Step, contract: Contract | None, span: UndoneSpan) ->
         NOWHERE < attempt.ended_offset < span.since for attempt in effective_attempts(step)
     ):
         return False
-    if step.recheck_at_ms and not NOWHERE < step.outcome_offset < span.since:
+    if step.reconciliation.recheck_at_ms and not NOWHERE < step.outcome_offset < span.since:
         return False  # it has landed late, at any time before a recheck found it
     if not span.by_agent_at_ms or contract is None:
         return True
@@ -295,9 +298,9 @@ def with_doubt(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> S
     others = {other.number for other in _perhaps_undone_with(workflow, step, undo)}
     calls = [f"{workflow.steps[number].tool_name} (step {workflow.steps[number].step_id})" for number in sorted(others)]
     calls += find_doubts(workflow, step)
-    if len(calls) <= undo.doubted_for:
+    if len(calls) <= undo.overlap.doubted_for:
         return step
-    step = replace(step, undo=replace(undo, doubted_for=len(calls)))
+    step = replace(step, undo=replace(undo, overlap=replace(undo.overlap, doubted_for=len(calls))))
     return doubted(step, workflow.contract_of(step), f"it may have been undone with {calls[0]}", offset, at_ms)
 
 

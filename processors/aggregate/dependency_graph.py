@@ -29,7 +29,7 @@ from typing import Final
 from msgspec import Struct, field
 
 from amends.processors.model.same_record import record_address
-from amends.processors.model.state import ABSENT, DataFlow, Step
+from amends.processors.model.state.step import ABSENT, DataFlow, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import Contract
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, is_id

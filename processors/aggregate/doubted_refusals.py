@@ -20,9 +20,10 @@ for the call's key, so `contradiction` opens at once, and its origin stays uncle
 from __future__ import annotations
 
 from amends.processors.aggregate.late_findings import RECHECKS_MS, next_recheck_ms
-from amends.processors.model.state import WITHOUT_EFFECT, Step, replace
+from amends.processors.model.state.step import WITHOUT_EFFECT, Step
 from amends.processors.model.step_queries import is_doubted_refusal, is_provisional
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
+from amends.schemas._record import replace
 from amends.schemas.attributes.undos import DOUBTED, UNAVAILABLE
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Origin, Resolution, StepEvent
@@ -30,7 +31,7 @@ from amends.schemas.facts import Decision, Origin, Resolution, StepEvent
 
 def is_finding_denied(before: Step, after: Step) -> bool:
     """Whether a probe had found a call's effect, and the last attempt that could have made it has now had none."""
-    if not (before.present and before.probes):
+    if not (before.present and before.reconciliation.probes):
         return False
     return _were_all_refused(after) and not _were_all_refused(before)
 
@@ -52,20 +53,24 @@ def after_refusal(step: Step, refusal: StepEvent, contract: Contract | None, at_
     A refusal that is not doubted cancels the check. A service may store a declined payment under the call's key, and
     the probe would find that. A key that the program has chosen is not checked, because another call may have used it.
     """
-    if contract is None or step.shared_key or not _were_all_refused(step):
+    if contract is None or step.duplicates.shared_key or not _were_all_refused(step):
         return step
     delay_ms = max(RECHECKS_MS[0], contract.call.settle_ms)
-    return replace(step, is_doubted=True, recheck_at_ms=at_ms + delay_ms if DOUBTED in refusal.attributes else 0)
+    return step.with_reconciliation(
+        is_doubted=True, recheck_at_ms=at_ms + delay_ms if DOUBTED in refusal.attributes else 0
+    )
 
 
 def apply_answer(step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return a refused step after an answer of its probe."""
-    if not is_provisional(step) or answer.probe_number != step.probes:
+    if not is_provisional(step) or answer.probe_number != step.reconciliation.probes:
         return step  # the check was cancelled, or this answers a repeated command
     if answer.decision is Decision.PRESENT:  # the compensator has checked that it shows the key
         return apply_evidence(step, replace(answer, origin=Origin.UNCLEAR), offset, at_ms)
     step = apply_evidence(step, replace(answer, decision=Decision.UNKNOWN), offset, at_ms)
-    return replace(step, recheck_at_ms=next_recheck_ms(step, at_ms, answer) if UNAVAILABLE in answer.attributes else 0)
+    return step.with_reconciliation(
+        recheck_at_ms=next_recheck_ms(step, at_ms, answer) if UNAVAILABLE in answer.attributes else 0
+    )
 
 
 def report_finding(step: Step, offset: int, at_ms: int) -> Step:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ABSENT, PRESENT, Step
+from amends.processors.model.state.step import ABSENT, PRESENT, Step
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.steps.call_attempts import without_incident
 from amends.schemas.facts import Origin
@@ -24,12 +24,12 @@ from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 def review(workflow: Workflow, offset: int, at_ms: int) -> bool:
     """Open or close the incidents of a successful workflow's handled requests. Return whether one is still pending."""
     is_pending = False
-    for step in [each for each in workflow.steps if each.awaits_review and each.number not in workflow.marked]:
+    for step in [each for each in workflow.steps if each.handling.awaits_review and each.number not in workflow.marked]:
         status = call_status(step)
         if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
             step = abandoned_steps.without_report(step, at_ms)
         elif status is PRESENT:
-            if not (step.is_harmless or _is_answered_for(workflow, step)):
+            if not (step.job.is_harmless or _is_answered_for(workflow, step)):
                 step = abandoned_steps.reported(step, offset, at_ms)
         elif find_open_incident(step.incidents, "unknown") is not None:
             step = without_incident(step, "unknown", at_ms, "the program handled the call's error")

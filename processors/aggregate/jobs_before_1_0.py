@@ -13,7 +13,7 @@ from amends.processors.aggregate.caught_errors import list_ids
 from amends.processors.aggregate.own_tables import is_batch
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
-from amends.processors.model.state import NO_EFFECT, PRESENT, Step
+from amends.processors.model.state.step import NO_EFFECT, PRESENT, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.rules.data_flow import UNKNOWN_ID
@@ -24,7 +24,9 @@ def keeps_work(workflow: Workflow, failed: Sequence[Step]) -> bool:
     header = workflow.header
     if not header.finishes_calls:
         return False
-    if any(step.is_request or step.may_repeat or any(each.accepted for each in step.attempts) for step in failed):
+    if any(
+        step.is_request or step.duplicates.may_repeat or any(each.accepted for each in step.attempts) for step in failed
+    ):
         return False  # the job got a response, and may have taken it for a success
     return is_batch((*_list_work(workflow), *failed)) or header.keeps_answer or _has_only_bad_records(workflow, failed)
 
@@ -58,20 +60,20 @@ def has_only_skipped(workflow: Workflow, failed: Sequence[Step]) -> bool:
 
 def _has_only_bad_records(workflow: Workflow, failed: Sequence[Step]) -> bool:
     """Whether a retry would not do better, and a rollback would take nothing back, as after a summary by mail."""
-    if _has_unseen_calls(workflow) or not all(step.has_lasting_error for step in failed):
+    if _has_unseen_calls(workflow) or not all(step.job.has_lasting_error for step in failed):
         return False
     return all(contract and stays_after_undo(contract) for contract in map(workflow.contract_of, _list_work(workflow)))
 
 
 def _has_unseen_calls(workflow: Workflow) -> bool:
-    return any(step.child is not None and not step.queued_by for step in workflow.steps)
+    return any(step.child is not None and not step.job.queued_by for step in workflow.steps)
 
 
 def _list_values(steps: Iterable[Step]) -> set[str]:
-    return {name for step in steps for name in step.values.split()}
+    return {name for step in steps for name in step.chat.values.split()}
 
 
 def _list_work(workflow: Workflow) -> list[Step]:
     """Return the side effects that stay, except those by which an `except` block has reported a failure."""
-    steps = (it for it in workflow.steps if it.effect is not NO_EFFECT and it.child is None and not it.is_on_error)
+    steps = (it for it in workflow.steps if it.effect is not NO_EFFECT and it.child is None and not it.job.is_on_error)
     return [step for step in steps if call_status(step) is PRESENT and not workflow.is_marked_step(step)]

@@ -22,9 +22,11 @@ from amends.processors.aggregate import retried_calls
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_be_same_record, named_records
-from amends.processors.model.state import ABSENT, DEFAULT_SETTLE_MS, NOWHERE, PRESENT, Step, replace
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import ABSENT, DEFAULT_SETTLE_MS, PRESENT, Step
 from amends.processors.model.step_queries import call_status, is_provisional
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
+from amends.schemas._record import replace
 from amends.schemas.attributes.undos import HAS_KEY, IN_ORDER, PROVISIONAL, UNAVAILABLE
 from amends.schemas.contract import PYTHON, Idempotency, is_restorable
 from amends.schemas.facts import CHANGED_SINCE, Decision, Origin, Resolution
@@ -37,14 +39,14 @@ RECHECKS_MS = (60_000, LANDS_WITHIN_MS)
 
 def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return the step after an answer of its probe."""
-    if is_provisional(step) and (answer.probe_number or 0) < step.probes:
+    if is_provisional(step) and (answer.probe_number or 0) < step.reconciliation.probes:
         return step  # a slow compensator has run a repeated command, and the next recheck will see what it saw
     # A probe that is sent before the visibility delay has passed names no attempts.
-    is_early = step.reply_at_ms > 0 and not answer.attempts
+    is_early = step.reconciliation.reply_at_ms > 0 and not answer.attempts
     if is_early and answer.origin is Origin.UNCLEAR:  # the service may show the author once the call has settled
         answer = replace(answer, decision=Decision.UNKNOWN)
     if is_early and answer.decision is not Decision.PRESENT:  # whatever is found next may have appeared since the reply
-        step = replace(step, reply_at_ms=min(step.reply_at_ms, at_ms))
+        step = step.with_reconciliation(reply_at_ms=min(step.reconciliation.reply_at_ms, at_ms))
     if answer.decision is Decision.PRESENT:
         if _may_be_next_try(workflow, step, answer, at_ms):
             answer = replace(answer, origin=Origin.UNCLEAR)
@@ -55,7 +57,9 @@ def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int
         return after
     is_final = PROVISIONAL not in answer.attributes and HAS_KEY not in answer.attributes  # as all answers of 0.5.0 are
     if is_provisional(step):  # the finding may be a retry's, so drop its ids
-        after = replace(step, probes=after.probes, probed_at_ms=after.probed_at_ms)
+        after = step.with_reconciliation(
+            probes=after.reconciliation.probes, probed_at_ms=after.reconciliation.probed_at_ms
+        )
     elif call_status(step) is ABSENT or is_final:
         return after
     return _schedule_recheck(workflow, after, answer, offset, at_ms)
@@ -64,13 +68,17 @@ def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int
 def apply_unchanged(step: Step, finding: str, offset: int) -> Step:
     """Return the step after an agent has found its record unchanged, or has made that finding final."""
     if finding != PROVISIONAL:
-        return replace(step, recheck_at_ms=0)
+        return step.with_reconciliation(recheck_at_ms=0)
     if is_provisional(step):  # a later write of the thread has replaced the value to expect
         return replace(step, outcome_offset=offset)
     if call_status(step) is not ABSENT or step.outcome_offset != NOWHERE:  # a duplicate must not restart the rechecks
         return step
     ended_ms = max(attempt.ended_at_ms for attempt in step.attempts)
-    return replace(step, recheck_at_ms=ended_ms + RECHECKS_MS[0], outcome_offset=offset)
+    return replace(
+        step,
+        outcome_offset=offset,
+        reconciliation=replace(step.reconciliation, recheck_at_ms=ended_ms + RECHECKS_MS[0]),
+    )
 
 
 def _report_change(workflow: Workflow, step: Step, offset: int, at_ms: int) -> Step:
@@ -95,8 +103,8 @@ def _may_be_next_try(workflow: Workflow, step: Step, present: Resolution, at_ms:
         return False
     has_response = step.outcome_offset != NOWHERE or call_status(step) is PRESENT  # a 202, or a success without an id
     if IN_ORDER in present.attributes:  # the broker's clock may have gone back since a probe found nothing
-        at_ms = max(at_ms, step.probed_at_ms)
-    return 0 < step.reply_at_ms <= at_ms and not has_response
+        at_ms = max(at_ms, step.reconciliation.probed_at_ms)
+    return 0 < step.reconciliation.reply_at_ms <= at_ms and not has_response
 
 
 def next_recheck_ms(step: Step, at_ms: int, answer: Resolution | None = None) -> int:
@@ -104,7 +112,7 @@ def next_recheck_ms(step: Step, at_ms: int, answer: Resolution | None = None) ->
     ended_ms = max(attempt.ended_at_ms for attempt in step.attempts)
     waited_ms = at_ms - ended_ms
     if answer is not None and answer.decision is Decision.UNKNOWN:
-        retry_at_ms = step.probed_at_ms + waited_ms // 2  # this includes a Retry-After
+        retry_at_ms = step.reconciliation.probed_at_ms + waited_ms // 2  # this includes a Retry-After
         limit_ms = OUTAGE_MAX_MS if UNAVAILABLE in answer.attributes else UNANSWERED_MAX_MS
         return retry_at_ms if waited_ms < limit_ms else 0
     if answer is not None and answer.decision is Decision.ABSENT and PROVISIONAL not in answer.attributes:
@@ -114,11 +122,11 @@ def next_recheck_ms(step: Step, at_ms: int, answer: Resolution | None = None) ->
 
 def _schedule_recheck(workflow: Workflow, step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return an absent step with the time of its next recheck, or with an incident if the last one leaves a doubt."""
-    finished = replace(step, recheck_at_ms=0)
+    finished = step.with_reconciliation(recheck_at_ms=0)
     if answer.error is not None and answer.error.type == CHANGED_SINCE:
         return _report_change(workflow, finished, offset, at_ms)
     if recheck_at_ms := next_recheck_ms(step, at_ms, answer):
-        return replace(step, recheck_at_ms=recheck_at_ms)
+        return step.with_reconciliation(recheck_at_ms=recheck_at_ms)
     if answer.decision is Decision.UNKNOWN:
         if answer.error is None and is_restorable(workflow.contract_of(step)):
             return finished  # such a probe cannot tell once someone has written another value, which is to stay

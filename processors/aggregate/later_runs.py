@@ -11,8 +11,10 @@ from collections.abc import Iterable
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_be_same_record
-from amends.processors.model.state import ABSENT, PRESENT, UNDO_NOTHING, UNDONE, Step, replace
+from amends.processors.model.state.step import ABSENT, PRESENT, Step
+from amends.processors.model.state.undo import UNDO_NOTHING, UNDONE
 from amends.processors.model.step_queries import call_status, find_recheck_ms
+from amends.schemas._record import replace
 from amends.schemas.attributes.undos import AFTER_REFUSAL, HAS_KEY, PROVISIONAL
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import CHANGED_SINCE, Decision, Origin, Resolution
@@ -48,7 +50,7 @@ def _explains(finding: Resolution, step: Step, contract: Contract, other: Step, 
         shows_another_value = finding.origin is not Origin.OWN
         return is_equal_call or (shows_another_value and may_be_same_record(step, contract, other, theirs))
 
-    has_own_key = finding.attributes.get(HAS_KEY) == "true" and not step.shared_key
+    has_own_key = finding.attributes.get(HAS_KEY) == "true" and not step.duplicates.shared_key
     may_undo_both = contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
     if has_own_key and not may_undo_both:
         return False

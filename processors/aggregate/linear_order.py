@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.processors.aggregate.dependency_graph import Rank
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 
 STEPS_MAX = 32
 """Larger workflows keep a dependency graph, so that the cost of an event does not grow with the workflow."""

@@ -11,8 +11,8 @@ from __future__ import annotations
 
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.same_record import works_on_record_of
-from amends.processors.model.state import PRESENT, UNDONE, Step
-from amends.processors.model.step_notes import with_notes
+from amends.processors.model.state.step import PRESENT, Step
+from amends.processors.model.state.undo import UNDONE
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import with_incident
 from amends.schemas.contract import PLAIN, Contract, may_change_id
@@ -21,7 +21,7 @@ from amends.schemas.contract import PLAIN, Contract, may_change_id
 def after_nothing_found(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
     """Return the step, with an incident if the event at `offset` has closed its undo and the effect may remain."""
     undo = step.undo
-    if undo is None or undo.over_offset != offset or workflow.header.undone_by:
+    if undo is None or undo.over_offset != offset or workflow.header.undo_request.undone_by:
         return step
     if undo.doubt or call_status(step) is not PRESENT:  # it may have been undone before, or never have landed
         return step
@@ -39,7 +39,7 @@ def note_new_id(workflow: WorkflowView, deletion: Step) -> None:
     """Note on the earlier calls on a deleted record that it has come back under a new id."""
     for step in workflow.steps[: deletion.number]:
         if works_on_record_of(deletion, step, workflow.contract_of(step)):
-            workflow.put(with_notes(step, recreated_by=deletion.tool_name))
+            workflow.put(step.with_target(recreated_by=deletion.tool_name))
 
 
 def after_old_id(step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
@@ -47,9 +47,9 @@ def after_old_id(step: Step, contract: Contract | None, offset: int, at_ms: int)
     if step.undo is None or step.undo.over_offset != offset:
         return step
     if step.undo.state is UNDONE and contract is not None and contract.restores != PLAIN:  # it has read its record
-        return with_notes(step, recreated_by=None)
+        return step.with_target(recreated_by=None)
     reason = (
-        f"the undo of {step.notes.recreated_by} has re-created the record, and the old id no longer finds it. If the "
+        f"the undo of {step.target.recreated_by} has re-created the record, and the old id no longer finds it. If the "
         f"undo of {step.tool_name} has used that id, the effect remains under the new one"
     )
     return with_incident(step, "contradiction", reason, offset, at_ms)

@@ -11,7 +11,9 @@ from collections import defaultdict
 
 from amends.processors.aggregate.agent_undo import UndoneSpan, can_be_closed, close_step
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import NOWHERE, Step, UndoState
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import UndoState
 from amends.schemas.rules.data_flow import BACKWARD, CREATES, DELETES, FORWARD, UNKNOWN_ID
 
 _OPPOSITE = {FORWARD: BACKWARD, BACKWARD: FORWARD}

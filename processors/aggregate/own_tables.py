@@ -10,7 +10,9 @@ from collections.abc import Iterable
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import declared_resources
-from amends.processors.model.state import CLOSED_UNDO, NO_EFFECT, Step, replace, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import NO_EFFECT, Step
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.model.step_queries import has_undone_any
 from amends.schemas.attributes.jobs import ON_ERROR, OWN_TABLE
 from amends.schemas.contract import stays_after_undo
@@ -24,11 +26,11 @@ TABLES_MAX = 20
 
 def note(workflow: Workflow, event: WorkflowEvent) -> None:
     """Store a heartbeat's `OWN_TABLE`."""
-    tables = dict(workflow.header.own_tables)
+    tables = dict(workflow.header.job.own_tables)
     table = truncate_text(event.attributes[OWN_TABLE])
     if table in tables or ON_ERROR not in event.attributes:
         tables[table] = ON_ERROR in event.attributes
-        workflow.put_header(replace(workflow.header, own_tables=tuple(tables.items())[:TABLES_MAX]))
+        workflow.update_job(own_tables=tuple(tables.items())[:TABLES_MAX])
 
 
 def report_late_commit(workflow: Workflow, step_id: str, offset: int, at_ms: int) -> None:
@@ -47,13 +49,13 @@ def report_late_commit(workflow: Workflow, step_id: str, offset: int, at_ms: int
 def report(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Open the incident once, unless the application has asked for the rollback, and so can repair its tables."""
     header = workflow.header
-    if header.undone_by or any(each.kind == KIND for each in header.incidents):
+    if header.undo_request.undone_by or any(each.kind == KIND for each in header.incidents):
         return
     undone = map(workflow.contract_of, filter(has_undone_any, workflow.steps))
     if all(contract is not None and stays_after_undo(contract) for contract in undone):
         return
-    has_records = is_batch(step for step in workflow.steps if step.effect is not NO_EFFECT and not step.is_on_error)
-    if tables := [table for table, is_corrected in header.own_tables if has_records or not is_corrected]:
+    has_records = is_batch(step for step in workflow.steps if step.effect is not NO_EFFECT and not step.job.is_on_error)
+    if tables := [table for table, is_corrected in header.job.own_tables if has_records or not is_corrected]:
         reason = f"the job's calls were undone, but not its own writes to {', '.join(tables)}. "
         reason += "If those rows count the work as done and no later run has redone it, correct them"
         workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)

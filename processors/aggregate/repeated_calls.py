@@ -14,9 +14,12 @@ the undo becomes due again. An attempt that has already started is not cancelled
 from __future__ import annotations
 
 from amends.processors.aggregate.view import UndoTargetKey, WorkflowView
-from amends.processors.model.state import ABSENT, NOWHERE, UNDO_DEAD, UNDO_DUE, Step, replace
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import ABSENT, Step
+from amends.processors.model.state.undo import UNDO_DEAD, UNDO_DUE
 from amends.processors.model.step_queries import call_status, generated_target, undo_arguments_for
 from amends.processors.steps import call_attempts, undo_attempts
+from amends.schemas._record import replace
 from amends.schemas.attributes.contracts import NO_RESEND
 from amends.schemas.contract import COMPARE, HAS_SECRETS, Contract, Idempotency
 from amends.schemas.payload.codec import without_secret_digests
@@ -54,17 +57,30 @@ def outstanding_with_same_target(workflow: WorkflowView, kept: Step) -> list[int
 def guard_repeated_call(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
     """Hand a due undo to an operator if it would revert a later call, and make it due again once it would not."""
     undo = step.undo
-    if undo is None or not (workflow.kept_by_target or undo.made_again_by != NOWHERE):
+    if undo is None or not (workflow.kept_by_target or undo.overlap.made_again_by != NOWHERE):
         return step
     last = _last_call_with_same_target(workflow, step)
-    if undo.state is UNDO_DUE and last > undo.made_again_by:
+    if undo.state is UNDO_DUE and last > undo.overlap.made_again_by:
         reason = _reason(workflow.steps[last])
         dead = undo_attempts.with_undo_dead(step, undo_attempts.UNDO_FAILED, reason, offset, at_ms)
         assert dead.undo is not None
-        return replace(dead, undo=replace(dead.undo, made_again_by=last, yields_to_repeat=True))
-    is_blocked = undo.state is UNDO_DEAD and undo.made_again_by != NOWHERE and undo.yields_to_repeat
+        return replace(
+            dead,
+            undo=replace(
+                dead.undo,
+                overlap=replace(dead.undo.overlap, made_again_by=last),
+                failures=replace(dead.undo.failures, yields_to_repeat=True),
+            ),
+        )
+    is_blocked = undo.state is UNDO_DEAD and undo.overlap.made_again_by != NOWHERE and undo.failures.yields_to_repeat
     if last == NOWHERE and is_blocked:
-        due = replace(undo, state=UNDO_DUE, attempt=undo.attempt + 1, version=undo.version + 1, made_again_by=NOWHERE)
+        due = replace(
+            undo,
+            state=UNDO_DUE,
+            attempt=undo.attempt + 1,
+            version=undo.version + 1,
+            overlap=replace(undo.overlap, made_again_by=NOWHERE),
+        )
         return call_attempts.without_incident(
             replace(step, undo=due), undo_attempts.UNDO_FAILED, at_ms, "no later call is affected any more"
         )

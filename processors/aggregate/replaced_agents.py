@@ -10,8 +10,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step, replace
-from amends.processors.model.step_notes import with_notes
+from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.attributes.calls import REPLAYED
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
@@ -24,28 +23,28 @@ _REASON = "another agent made it after it had been replaced, and may rely on it"
 
 def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent) -> Step:
     """Return a step after a STARTED, marked if a send of an agent other than the owner may make its effect."""
-    if is_attempt_of(event.attempt, workflow.header.instance):
+    if is_attempt_of(event.attempt, workflow.header.lease.instance):
         return after
     may_act = len(after.attempts) > len(before.attempts) and call_status(before) is not PRESENT
     is_call = event.writer is Party.AGENT and not event.call_id.endswith(UNDONE_BY_RELATIVE)
     if may_act and is_call and workflow.header.rules >= RULES_OF_1_0:
-        return replace(after, is_unclaimed=True)
+        return after.with_handling(is_unclaimed=True)
     return after
 
 
 def claim(workflow: Workflow, success: WorkflowEvent) -> None:
     """Unmark the calls whose result the owner has replayed or received. A success without `REPLAYED` includes all."""
-    for step in [each for each in workflow.steps if each.is_unclaimed]:
+    for step in [each for each in workflow.steps if each.handling.is_unclaimed]:
         is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
         attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
         answered = (each for each in attempts if each.state is ATTEMPT_SUCCEEDED or each.accepted)
-        if is_replayed or any(is_attempt_of(each.name, workflow.header.instance) for each in answered):
-            workflow.put(replace(step, is_unclaimed=False))
+        if is_replayed or any(is_attempt_of(each.name, workflow.header.lease.instance) for each in answered):
+            workflow.put(step.with_handling(is_unclaimed=False))
 
 
 def leave_out(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Leave the marked calls in place. Each is reported unless it proves to have had no effect."""
-    for step in [each for each in workflow.steps if each.is_unclaimed and each.effect is not NO_EFFECT]:
+    for step in [each for each in workflow.steps if each.handling.is_unclaimed and each.effect is not NO_EFFECT]:
         if not (step.number in workflow.marked or abandoned_steps.is_abandoned(step)):
-            step = with_notes(replace(step, optional=False), left_in_place=_REASON)
+            step = step.with_handling(optional=False).with_abandonment(left_in_place=_REASON)
             workflow.put(abandoned_steps.review(workflow, step, offset, at_ms))

@@ -23,9 +23,10 @@ that names no attempts, so that only its `present` counts.
 from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import ATTEMPT_SUCCEEDED, ATTEMPT_UNKNOWN, PRESENT, Step, replace
+from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, ATTEMPT_UNKNOWN, PRESENT, Step
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
+from amends.schemas._record import replace
 from amends.schemas.attributes.contracts import NO_BEFORE_IMAGE
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import Origin, Resolution
@@ -41,25 +42,29 @@ def may_be_retry(workflow: Workflow, attempt: str) -> bool:
 
 def with_output_ids(step: Step, output: bytes | None) -> Step:
     """Return the step with digests of the ids by which an output names its object."""
-    if step.image_digest is None:
+    if step.duplicates.image_digest is None:
         return step
     try:
         fields = id_fields(None if output is None else decode_payload(output))
     except UnreadablePayload:
         return step
-    return replace(step, output_ids=tuple((name, id_digest(str(value))) for name, value in fields.items()))
+    return step.with_duplicates(output_ids=tuple((name, id_digest(str(value))) for name, value in fields.items()))
 
 
 def apply_probe(workflow: Workflow, step: Step, present: Resolution, offset: int, at_ms: int) -> Step:
     """Return the step after its probe has found an effect."""
     found = with_output_ids(step, present.output_payload)
-    known = dict(step.output_ids) if step.may_repeat and not step.present else {}
-    agrees = [known[name] == value for name, value in found.output_ids if name in known]
+    known = dict(step.duplicates.output_ids) if step.duplicates.may_repeat and not step.present else {}
+    agrees = [known[name] == value for name, value in found.duplicates.output_ids if name in known]
     if not all(agrees):
         attempts = tuple(
             replace(a, state=ATTEMPT_SUCCEEDED) if a.state is ATTEMPT_UNKNOWN else a for a in step.attempts
         )
-        step = replace(step, attempts=attempts, probes=step.probes + 1, probed_at_ms=at_ms)
+        step = replace(
+            step,
+            attempts=attempts,
+            reconciliation=replace(step.reconciliation, probes=step.reconciliation.probes + 1, probed_at_ms=at_ms),
+        )
         if present.origin is not Origin.OWN or step.number in workflow.marked:  # a rollback reports it after the undo
             return step
         reason = f"the client retried {step.tool_name}, and its probe has found another effect than the last try's"
@@ -74,11 +79,20 @@ def unless_made_by_retry(workflow: Workflow, step: Step) -> Step:
     contract = workflow.contract_of(step)
     if contract is None or not _is_only_probed(step):
         return step
-    retries = (other for other in later_equal_calls(workflow, step) if other.first_at_ms <= step.probed_at_ms)
+    retries = (
+        other for other in later_equal_calls(workflow, step) if other.first_at_ms <= step.reconciliation.probed_at_ms
+    )
     if not any(other.origin is not Origin.EXISTED and _is_one_effect(step, other, contract) for other in retries):
         return step
     attempts = tuple(replace(a, absent=True) if a.state is ATTEMPT_UNKNOWN else a for a in step.attempts)
-    return replace(step, present=False, attempts=attempts, origin=Origin.OWN, generated_id="", output_ids=())
+    return replace(
+        step,
+        present=False,
+        attempts=attempts,
+        origin=Origin.OWN,
+        generated_id="",
+        duplicates=replace(step.duplicates, output_ids=()),
+    )
 
 
 def find_miscredited(workflow: Workflow, retry: Step) -> list[Step]:
@@ -95,7 +109,12 @@ def later_equal_calls(workflow: Workflow, step: Step) -> list[Step]:
 
 def _is_only_probed(step: Step) -> bool:
     """Whether only a probe says that the step took effect, and no undo has acted on that yet."""
-    if not step.present or not step.probes or step.may_repeat or step.image_digest is None:
+    if (
+        not step.present
+        or not step.reconciliation.probes
+        or step.duplicates.may_repeat
+        or step.duplicates.image_digest is None
+    ):
         return False
     if step.undo is not None and step.undo.started:
         return False
@@ -103,12 +122,12 @@ def _is_only_probed(step: Step) -> bool:
 
 
 def _is_one_effect(step: Step, retry: Step, contract: Contract) -> bool:
-    theirs = dict(retry.output_ids)
-    shared = {name: value for name, value in step.output_ids if name in theirs}
+    theirs = dict(retry.duplicates.output_ids)
+    shared = {name: value for name, value in step.duplicates.output_ids if name in theirs}
     if any(theirs[name] != value for name, value in shared.items()):
         return False
     if contract.captures and NO_BEFORE_IMAGE not in contract.attributes:
-        return step.image_digest == retry.image_digest != ""
+        return step.duplicates.image_digest == retry.duplicates.image_digest != ""
     arguments = {step.undo_arguments, retry.undo_arguments}
     if len(arguments - {None}) > 1:
         return False

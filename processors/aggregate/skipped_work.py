@@ -18,7 +18,8 @@ from collections.abc import Iterable, Sequence
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import as_resources, declared_resources, name_of, record_address
-from amends.processors.model.state import ABSENT, NO_EFFECT, NOWHERE, PRESENT, AttemptState, Step
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, AttemptState, Step
 from amends.processors.model.step_queries import call_status, has_undone_any
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.rules.data_flow import UNKNOWN_ID, newly_made
@@ -33,7 +34,7 @@ Marks = frozenset[str]
 
 def list_undone_tools(workflow: Workflow) -> str:
     """Return the `UNDONE_TOOLS` of a run that was rolled back."""
-    tools = {*workflow.header.undone_tools.splitlines(), *(step.tool_name for step in _list_undone(workflow))}
+    tools = {*workflow.header.job.undone_tools.splitlines(), *(step.tool_name for step in _list_undone(workflow))}
     return "\n".join(sorted(tools)[:TOOLS_MAX])
 
 
@@ -51,19 +52,19 @@ def list_skipped_tools(workflow: Workflow) -> str:
     if not any(step.effect is not NO_EFFECT and call_status(step) is PRESENT for step in workflow.steps):
         return ""
     redone = {step.tool_name for step in workflow.steps} - _find_skipped_items(workflow).keys()
-    return "\n".join(tool for tool in workflow.header.undone_tools.splitlines() if tool not in redone)
+    return "\n".join(tool for tool in workflow.header.job.undone_tools.splitlines() if tool not in redone)
 
 
 def _must_choose_again(workflow: Workflow) -> bool:
     """Whether a job with choices has ended at a refusal, such as "sold out". Its next run should have other items."""
-    regular = [step for step in workflow.steps if not step.is_on_error]
+    regular = [step for step in workflow.steps if not step.job.is_on_error]
     last = regular[-1].attempts[-1:] if regular else ()
-    return workflow.header.has_choices and any(each.state is AttemptState.FAILED for each in last)
+    return workflow.header.job.has_choices and any(each.state is AttemptState.FAILED for each in last)
 
 
 def _list_undone(workflow: Workflow) -> list[Step]:
     """Return the steps whose effect is gone, except those of tools that only an `except` block has called."""
-    regular = {step.tool_name for step in workflow.steps if not step.is_on_error}
+    regular = {step.tool_name for step in workflow.steps if not step.job.is_on_error}
     undone = []
     for step in filter(has_undone_any, workflow.steps):
         contract = workflow.contract_of(step)
@@ -76,7 +77,7 @@ def _list_undone(workflow: Workflow) -> list[Step]:
 def _find_skipped_items(workflow: Workflow) -> dict[str, list[Marks]]:
     """Return the undone items of each tool of which this run has left out the first, and at least half."""
     undone: dict[str, list[Marks]] = defaultdict(list)
-    for line in workflow.header.undone_items.splitlines():
+    for line in workflow.header.job.undone_items.splitlines():
         tool, _, marks = line.rpartition("\t")
         undone[tool].append(frozenset(marks.split()))
     taken_back = _list_taken_back(workflow)
@@ -109,9 +110,11 @@ def _mark_items(steps: Iterable[Step]) -> dict[str, list[Marks]]:
             continue
         if resources := declared_resources(step):
             by_tool[step.tool_name].append(frozenset({name_of(sorted(resources))}))
-        elif step.values:
-            marks = {each for each in step.values.split() if each != UNKNOWN_ID and not each.startswith(WORDING)}
-            by_tool[step.tool_name].append(frozenset(marks if WORDING in step.values else {step.call_digest, *marks}))
+        elif step.chat.values:
+            marks = {each for each in step.chat.values.split() if each != UNKNOWN_ID and not each.startswith(WORDING)}
+            by_tool[step.tool_name].append(
+                frozenset(marks if WORDING in step.chat.values else {step.call_digest, *marks})
+            )
     return {tool: _drop_shared_marks(list(dict.fromkeys(items))) for tool, items in by_tool.items()}
 
 
@@ -133,7 +136,7 @@ def _list_derived(workflow: Workflow) -> set[int]:
     for step in workflow.steps:
         if step.flow is None:
             continue
-        names = declared_resources(step) or {*step.flow.uses, *step.values.split()}
+        names = declared_resources(step) or {*step.flow.uses, *step.chat.values.split()}
         if any(makers[name] - {step.tool_name} for name in names):
             derived.add(step.number)
         returned = as_resources(record_address(step, workflow.contract_of(step), "output"))

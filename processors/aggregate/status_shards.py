@@ -7,7 +7,6 @@ that asks is a guest, which is kept only in memory.
 from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import replace
 from amends.schemas.facts import WorkflowEvent
 from amends.schemas.rules.status_shards import shard_named
 
@@ -29,7 +28,7 @@ def subscribe(workflow: Workflow, started: WorkflowEvent) -> None:
         return
     shards = (*(other for other in header.shards if other != shard), shard)
     workflow.guest_shards |= set(shards[:-SUBSCRIBED_MAX])
-    workflow.put_header(replace(header, shards=shards[-SUBSCRIBED_MAX:]))
+    workflow.update_header(shards=shards[-SUBSCRIBED_MAX:])
 
 
 def invite(workflow: Workflow, event: WorkflowEvent) -> None:

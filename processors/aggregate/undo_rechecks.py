@@ -17,18 +17,11 @@ from __future__ import annotations
 from amends.processors.aggregate.late_findings import next_recheck_ms
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_be_same_record
-from amends.processors.model.state import (
-    ABSENT,
-    ATTEMPT_UNKNOWN,
-    PRESENT,
-    UNDO_NOTHING,
-    UNDONE,
-    WITHOUT_EFFECT,
-    Step,
-    replace,
-)
+from amends.processors.model.state.step import ABSENT, ATTEMPT_UNKNOWN, PRESENT, WITHOUT_EFFECT, Step
+from amends.processors.model.state.undo import UNDO_NOTHING, UNDONE
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
+from amends.schemas._record import replace
 from amends.schemas.contract import COMPARE, Contract, Idempotency, find_reads, is_restorable
 from amends.schemas.facts import CHANGED_SINCE, Decision, Origin, Resolution
 
@@ -72,7 +65,7 @@ def after_undo(step: Step, contract: Contract | None, offset: int, at_ms: int) -
 def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return an undone step after the answer of a recheck."""
     undo = step.undo
-    if undo is None or not undo.recheck_at_ms or answer.probe_number != step.probes:
+    if undo is None or not undo.recheck_at_ms or answer.probe_number != step.reconciliation.probes:
         return step  # the answer to a repeated command
     step = apply_evidence(step, answer, offset, at_ms)
     has_changed = answer.error is not None and answer.error.type == CHANGED_SINCE

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Protocol
+from typing import Any, Protocol
 
 from amends.processors.aggregate.coverage_index import CoverageIndex
 from amends.processors.aggregate.dependency_graph import DependencyGraph
 from amends.processors.aggregate.linear_order import LinearOrder
 from amends.processors.aggregate.safeguards.index import SafeguardIndex
-from amends.processors.model.state import Header, Step
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
 from amends.schemas.contract import Contract
 
 UndoTargetKey = tuple[str, str | bytes]
@@ -35,7 +36,7 @@ class WorkflowView(Protocol):
 
     def put(self, step: Step) -> None: ...
 
-    def put_header(self, header: Header) -> None: ...
+    def update_relatives(self, **changes: Any) -> None: ...
 
     def undo_order(self) -> DependencyGraph | LinearOrder: ...
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from amends.processors.model.state import CLOSED_UNDO, UNDONE, ClosedBy, Step
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDONE, ClosedBy
 from amends.schemas.attributes.calls import AMOUNT, CURRENCY
 from amends.schemas.contract import Contract
 from amends.schemas.payload.codec import decode_payload
@@ -30,8 +31,8 @@ class Share(NamedTuple):
 
 def find_latest_arguments(step: Step) -> bytes | None:
     """Return the arguments with which a step's undo was last sent, or will be."""
-    if step.undo is not None and step.undo.edited_arguments:
-        return step.undo.edited_arguments.encode()
+    if step.undo is not None and step.undo.edit.arguments:
+        return step.undo.edit.arguments.encode()
     return step.undo_arguments
 
 
@@ -71,11 +72,11 @@ def find_share(step: Step, contract: Contract | None) -> Share | None:
     """Return what an edited undo has taken back or will take back, or None if no edit changes the call's amount."""
     undo = step.undo
     whole = step.amount
-    if undo is None or not undo.edited_arguments or whole is None:
+    if undo is None or not undo.edit.arguments or whole is None:
         return None
-    if undo.state in CLOSED_UNDO and (undo.state is not UNDONE or undo.by_agent_at_ms):
+    if undo.state in CLOSED_UNDO and (undo.state is not UNDONE or undo.overlap.by_agent_at_ms):
         return None
-    sent = find_amount_sent(step, contract, undo.edited_arguments.encode())
+    sent = find_amount_sent(step, contract, undo.edit.arguments.encode())
     if sent == whole:
         return None
     if undo.closed_by is ClosedBy.OPERATOR and undo.doubt:
@@ -89,9 +90,9 @@ def find_share(step: Step, contract: Contract | None) -> Share | None:
 
 def describe_edit(step: Step, contract: Contract | None) -> str:
     """Return a sentence that says who has edited a step's undo and what that means for its amount, or ""."""
-    if step.undo is None or not step.undo.edited_arguments:
+    if step.undo is None or not step.undo.edit.arguments:
         return ""
-    edited = f"{step.undo.edited_by} has changed the undo's arguments"
+    edited = f"{step.undo.edit.by} has changed the undo's arguments"
     share = find_share(step, contract)
     if share is None:
         return f"{edited}."

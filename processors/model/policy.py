@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import Header, Step
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Around, Contract, Effect
 from amends.schemas.policy import DEFAULT, Policy, UnreadablePolicy, decode_policy
@@ -49,19 +50,19 @@ def policy_error(header: Header) -> str | None:
 
 def lease_due_ms(header: Header, idle_gaps: IdleGaps, as_of_ms: int | None = None) -> int:
     """Return when the agent's lease expires. Idle gaps do not extend a pause, during which no heartbeat is expected."""
-    if header.stop is not None and header.pause is not None:
-        return header.armed_at_ms + header.lease_ms
-    return idle_gaps.heartbeat_due_ms(header.armed_at_ms, header.lease_ms, as_of_ms)
+    if header.lease.stop is not None and header.pause is not None:
+        return header.armed_at_ms + header.lease.duration_ms
+    return idle_gaps.heartbeat_due_ms(header.armed_at_ms, header.lease.duration_ms, as_of_ms)
 
 
 def finish_due_ms(header: Header) -> int:
     """Return when a workflow that failed past its pivot must be finished before it becomes an incident."""
-    return header.finishing_since_ms + policy_of(header).finish_within_ms
+    return header.failures.finishing_since_ms + policy_of(header).finish_within_ms
 
 
 def is_being_finished(header: Header) -> bool:
     """Whether an agent is finishing a workflow that failed past its pivot, and no overrun has been reported yet."""
-    if not header.finishing_since_ms or header.is_vacant or header.phase is not Phase.RUNNING:
+    if not header.failures.finishing_since_ms or header.lease.awaits_agent or header.phase is not Phase.RUNNING:
         return False
     closed = (incident.closed_at_ms for incident in header.incidents if incident.kind == "unfinished")
     return all(closed_ms is not None and closed_ms < finish_due_ms(header) for closed_ms in closed)

@@ -19,7 +19,7 @@ from functools import lru_cache
 from typing import NamedTuple
 from uuid import UUID
 
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.contract import Contract, find_reads
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import (

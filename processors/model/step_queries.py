@@ -5,32 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.processors.model.edited_undos import describe_rest
-from amends.processors.model.state import (
+from amends.processors.model.state.base import NOWHERE, StoredIncident
+from amends.processors.model.state.header import Header, StoredRollback
+from amends.processors.model.state.step import (
     ABSENT,
     ATTEMPT_OPEN,
     ATTEMPT_SUCCEEDED,
     ATTEMPT_UNKNOWN,
-    BLANK_UNDO,
-    CLOSED_UNDO,
     DEFAULT_SETTLE_MS,
     NO_EFFECT,
-    NOWHERE,
     OPEN,
     PRESENT,
-    UNDO_NOTHING,
-    UNDO_OPEN,
-    UNDONE,
     UNKNOWN,
     WITHOUT_EFFECT,
     Attempt,
     AttemptState,
     CallStatus,
-    Header,
     Step,
-    StoredIncident,
-    StoredRollback,
-    Undo,
 )
+from amends.processors.model.state.undo import BLANK_UNDO, CLOSED_UNDO, UNDO_NOTHING, UNDO_OPEN, UNDONE, Undo
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
 
@@ -59,12 +52,12 @@ def call_status(step: Step) -> CallStatus:
 
 def is_provisional(step: Step) -> bool:
     """Whether a call counts as absent, but is to be probed again because its request may still land."""
-    return step.recheck_at_ms > 0 and call_status(step) is ABSENT
+    return step.reconciliation.recheck_at_ms > 0 and call_status(step) is ABSENT
 
 
 def is_doubted_refusal(step: Step) -> bool:
     """Whether every attempt of a call was refused, but its client may have tried before (`doubted_refusals`)."""
-    return step.is_doubted and all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
+    return step.reconciliation.is_doubted and all(attempt.state in WITHOUT_EFFECT for attempt in step.attempts)
 
 
 def may_still_land(step: Step) -> bool:
@@ -84,7 +77,7 @@ def find_recheck_after_undo_ms(step: Step) -> int:
 
 def find_recheck_ms(step: Step) -> int:
     """Return when to look again for a request that may still land, or 0 if there is none."""
-    return find_recheck_after_undo_ms(step) or (step.recheck_at_ms if is_provisional(step) else 0)
+    return find_recheck_after_undo_ms(step) or (step.reconciliation.recheck_at_ms if is_provisional(step) else 0)
 
 
 def undo_arguments_for(step: Step) -> bytes | None:
@@ -93,8 +86,8 @@ def undo_arguments_for(step: Step) -> bytes | None:
     An operator's edit takes precedence over the call's arguments until the undo closes.
     """
     undo = step.undo
-    if undo is not None and undo.edited_arguments and undo.state not in CLOSED_UNDO:
-        return undo.edited_arguments.encode()
+    if undo is not None and undo.edit.arguments and undo.state not in CLOSED_UNDO:
+        return undo.edit.arguments.encode()
     return step.undo_arguments
 
 
@@ -189,7 +182,7 @@ def is_marked(step: Step, rollbacks: tuple[StoredRollback, ...]) -> bool:
                 at = attempt.ended_offset
             if at > rollback.offset and not attempt.repeats and (rollback.final or attempt.epoch <= rollback.epoch):
                 return True
-    return step.notes.undone_alone
+    return step.abandonment.undone_alone
 
 
 def is_spared(step: Step, rollbacks: tuple[StoredRollback, ...]) -> bool:
@@ -284,7 +277,7 @@ def find_residue(step: Step, contract: Contract | None) -> str:
     reported = "" if step.undo is None else step.undo.residue
     if step.child is not None or contract is None or contract.undo is None:
         return reported
-    rest = describe_rest(step, contract) if step.undo and step.undo.edited_arguments else ""
+    rest = describe_rest(step, contract) if step.undo and step.undo.edit.arguments else ""
     return "; ".join(filter(None, (rest, contract.undo.residue, reported)))
 
 
@@ -292,7 +285,9 @@ def has_undone_any(step: Step) -> bool:
     """Return whether a step's undo has closed after it took back all or some of the effect, as far as is known."""
     undo = step.undo
     return (
-        undo is not None and undo.state in CLOSED_UNDO and (undo.state is UNDONE or bool(undo.partial or undo.residue))
+        undo is not None
+        and undo.state in CLOSED_UNDO
+        and (undo.state is UNDONE or bool(undo.failures.partial or undo.residue))
     )
 
 
@@ -306,8 +301,8 @@ def find_undo_warnings(step: Step) -> tuple[str, str]:
     undo = step.undo or BLANK_UNDO
     if undo.state not in CLOSED_UNDO:
         return "", ""
-    later_update = undo.warnings.later_update or undo.partial_warnings.later_update
-    recount = undo.warnings.recount or undo.partial_warnings.recount
+    later_update = undo.warnings.later_update or undo.failures.partial_warnings.later_update
+    recount = undo.warnings.recount or undo.failures.partial_warnings.recount
     return later_update, recount
 
 
@@ -319,4 +314,4 @@ def has_undo_warnings(steps: Iterable[Step]) -> tuple[bool, bool]:
 
 def stays_on_request(step: Step, header: Header) -> bool:
     """Whether the application's undo leaves an irreversible call in place as declared, which is no loss."""
-    return bool(header.undone_by) and step.loss_accepted_by == header.undone_by
+    return bool(header.undo_request.undone_by) and step.decisions.loss_accepted_by == header.undo_request.undone_by

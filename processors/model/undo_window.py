@@ -10,7 +10,9 @@ from bisect import bisect_left, bisect_right, insort
 
 from msgspec import Struct, field
 
-from amends.processors.model.state import CLOSED_UNDO, Step, StoredIncident, UndoState
+from amends.processors.model.state.base import StoredIncident
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UndoState
 from amends.processors.model.step_queries import find_open_incident
 from amends.schemas.contract import Contract
 
@@ -23,7 +25,7 @@ def closes_at_ms(step: Step, contract: Contract | None) -> int | None:
     """Return when the window closes, or None if there is no window or an operator has overridden it."""
     if contract is None or contract.undo is None or contract.undo.window_ms is None:
         return None
-    if step.undo is not None and step.undo.late:
+    if step.undo is not None and step.undo.decision.late:
         return None
     return step.first_at_ms + contract.undo.window_ms
 

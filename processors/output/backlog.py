@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import UNDO_DEAD
+from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.output.summaries import find_awaited_step
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
 from amends.schemas.commands import Incident
@@ -132,7 +132,7 @@ def _list_items(workflow: Workflow) -> Iterator[tuple[Group, int]]:
         is_dead = step is not None and step.undo is not None and step.undo.state is UNDO_DEAD
         if is_dead and contract is not None and incident.kind in ABANDONED_KINDS:
             yield Group(Item.DEAD_LETTER, lane, tool=tool), at_ms
-    for _ in header.unread:
+    for _ in header.replay.unread:
         yield Group(Item.DEAD_LETTER, LEDGER_LANE), header.started_at_ms
     for number in () if header.observe else workflow.outstanding:
         step = workflow.steps[number]

@@ -11,18 +11,14 @@ from typing import NamedTuple
 
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.amounts import step_attributes
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
-from amends.processors.model.state import (
-    CLOSED_PHASES,
-    NOWHERE,
-    ParentLink,
-    ParentRequest,
-    Step,
-    StoredIncident,
-    UndoState,
-)
-from amends.processors.model.step_notes import step_attributes
+from amends.processors.model.state.base import NOWHERE, StoredIncident
+from amends.processors.model.state.header import CLOSED_PHASES
+from amends.processors.model.state.relatives import ParentLink, ParentRequest
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output import summaries
 from amends.processors.output.status import StatusSignature, build_status_record, status_signature
@@ -112,7 +108,7 @@ class Outbox:
     def as_sent(self, workflow: Workflow) -> SentRecords:
         """Return what a restored workflow has certainly sent: the output, except commands, of checkpointed events."""
         sent = SentRecords(echo=status_signature(workflow))
-        if workflow.header.undo_order is not None:
+        if workflow.header.undo_request.order is not None:
             sent.notices = undo_order.list_notices(workflow)
         parent_link = workflow.header.parent_link
         if parent_link is not None:
@@ -137,7 +133,7 @@ class Outbox:
             self._incidents(workflow, sent, now_ms)
         if workflow.header.parent_link is not None:
             self._answers(workflow, workflow.header.parent_link, sent, now_ms)
-        if workflow.header.undo_order is not None:
+        if workflow.header.undo_request.order is not None:
             self._tell_older_tasks(workflow, sent, now_ms)
         wake_ms = None if made is None else self._commands(workflow, sent, made, now_ms)
         if workflow.header.phase in CLOSED_PHASES and (made is None or not made.commands):
@@ -175,8 +171,8 @@ class Outbox:
         self._emissions += route_status(workflow, record, self.config)
         if workflow.guest_shards and not status.open_undos:  # a query may be waiting for the end of the rollback
             workflow.guest_shards = frozenset()
-        if header.thread and self.config.status_shards:
-            self._report_to_thread(header.thread, status, now_ms)
+        if header.chat.thread and self.config.status_shards:
+            self._report_to_thread(header.chat.thread, status, now_ms)
 
     def _report_to_thread(self, thread: str, status: WorkflowEcho, now_ms: int) -> None:
         """Report a task to its thread. A sub-agent matters there only if its returned errors are being rechecked."""
@@ -235,7 +231,7 @@ class Outbox:
             lane=lane_of(contract) if contract is not None else "",
             agent_id=header.agent_id,
             partition=self.partition,
-            folded_to=header.folded_to,
+            folded_to=header.applied_to,
             opened_at_ms=incident.opened_at_ms,
             closed_at_ms=incident.closed_at_ms,
             closed_by=_closed_by(incident, by),
@@ -260,7 +256,7 @@ class Outbox:
             workflow_offset=header.started_offset,
             epoch=header.epoch,
             lane=lane,
-            as_of=header.folded_to,
+            as_of=header.applied_to,
             entries=(entry(workflow, step, contract, now_ms),),
             timestamp_ms=now_ms,
         )
@@ -275,12 +271,12 @@ class Outbox:
             text=summaries.incident_detail(workflow, step, incident, name),
             generation=undo.generation,
             attempt=undo.attempt,
-            attempts_spent=undo.spent,
+            attempts_spent=undo.failures.counted,
             key=summaries.find_sent_key(step, contract),
             arguments=undo_arguments_for(step) or b"{}",
             original=encode(command),
-            last_error=undo.last_error,
-            folded_to=header.folded_to,
+            last_error=undo.failures.last_error,
+            folded_to=header.applied_to,
             timestamp_ms=now_ms,
             attributes={
                 INCIDENT_VERSION: str(incident_version(step, incident)),
@@ -300,7 +296,7 @@ class Outbox:
                 self.partition,
                 incident.opened_offset,
                 self.config.group,
-                undo.spent,
+                undo.failures.counted,
                 incident.reason,
             ),
             ("amends-workflow-id", header.workflow_id.encode()),
@@ -423,7 +419,7 @@ class Outbox:
     def _publish_lane_missing(self, workflow: Workflow, lane: str, closed_ms: int | None, by: str, now_ms: int) -> None:
         header = workflow.header
         reason = f"there is no undo lane {lane!r}: its undos wait"
-        incident = StoredIncident("lane_missing", 1, reason, header.folded_to, header.rollback_at_ms, closed_ms, by)
+        incident = StoredIncident("lane_missing", 1, reason, header.applied_to, header.rollback.at_ms, closed_ms, by)
         self._incident(workflow, None, incident, _lane_missing_id(workflow, lane), now_ms)
 
     # --- eviction and snapshots -------------------------------------------------------------------------------------
@@ -458,7 +454,9 @@ class Outbox:
         """Close a workflow's `start_gone` incident, because a snapshot of it was found."""
         header = workflow.header
         reason = "the ledger no longer holds its start; its state was restored from a snapshot"
-        incident = StoredIncident("start_gone", 1, reason, header.folded_to, header.started_at_ms, now_ms, "a snapshot")
+        incident = StoredIncident(
+            "start_gone", 1, reason, header.applied_to, header.started_at_ms, now_ms, "a snapshot"
+        )
         name = incident_id(header.workflow_id, header.started_offset, "start_gone", "")
         self._incident(workflow, None, incident, name, now_ms)
 
@@ -588,7 +586,7 @@ def _signature(workflow: Workflow, step: Step | None, incident: StoredIncident) 
         waits_from,
         is_outstanding,
         incident.closed_by,
-        order.older if (order := workflow.header.undo_order) else (),
+        order.older if (order := workflow.header.undo_request.order) else (),
     )
 
 

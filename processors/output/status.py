@@ -6,7 +6,10 @@ from collections.abc import Iterable
 
 from amends.processors.aggregate import own_tables
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NO_EFFECT, NOWHERE, UNDONE, Progress, Step
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import NO_EFFECT, Step
+from amends.processors.model.state.undo import UNDONE
+from amends.processors.model.state.undo_request import Progress
 from amends.processors.model.step_queries import find_residue
 from amends.processors.output import summaries
 from amends.processors.output.status_attributes import status_attributes
@@ -43,14 +46,14 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     if header.rollbacks and (incidents_open or not is_rolled_back):
         dead = len(workflow.abandoned)
         unwinding = _open_undos(workflow, dead) > 0
-    has_offer = header.intent is None or not is_being_checked(header)
+    has_offer = header.undo_request.intent is None or not is_being_checked(header)
     return (
         header.phase,
         header.epoch,
         header.asked_offset,
         header.started_offset,
         incidents_open,
-        header.is_vacant,
+        header.lease.awaits_agent,
         unwinding,
         dead,
         header.fenced_offset,
@@ -66,13 +69,15 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
     dead = len(workflow.abandoned)
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
-    is_being_refused = header.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
+    is_being_refused = header.rollback.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
     reported = summaries.reported_steps(workflow)
     attributes = status_attributes(workflow, is_lookup=is_lookup)
-    if header.thread and header.rollbacks:
-        attributes[ROLLED_BACK_AT] = str(header.rollback_at_ms)
-    may_be_idle = header.phase is Phase.SUCCEEDED or (header.undo_for_ms and header.phase is Phase.COMPENSATED)
-    if header.thread and may_be_idle and all(each.effect is NO_EFFECT for each in workflow.steps):
+    if header.chat.thread and header.rollbacks:
+        attributes[ROLLED_BACK_AT] = str(header.rollback.at_ms)
+    may_be_idle = header.phase is Phase.SUCCEEDED or (
+        header.undo_request.undo_for_ms and header.phase is Phase.COMPENSATED
+    )
+    if header.chat.thread and may_be_idle and all(each.effect is NO_EFFECT for each in workflow.steps):
         attributes[NO_EFFECTS] = "true"
     lists_steps = goes_on or (header.rollbacks and not open_undos)
     steps: tuple[ToldStep, ...] = ()
@@ -87,8 +92,8 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
         workflow_offset=header.started_offset,
         epoch=header.epoch,
         phase=Phase.TURNED if is_being_refused else header.phase,
-        folded_to=header.folded_to,
-        story=header.refusal if is_being_refused else summaries.workflow_report(workflow, reported),
+        folded_to=header.applied_to,
+        story=header.rollback.refusal if is_being_refused else summaries.workflow_report(workflow, reported),
         incidents_open=len(incidents),
         agent_id=header.agent_id,
         started_at_ms=header.started_at_ms,
@@ -103,11 +108,13 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
         approvals=approvals.approvals_for_status(workflow) if workflow.asked else (),
         scope=header.scope,
         spared=tuple(workflow.steps[n].step_id for n in sorted(workflow.spared)) if goes_on else (),
-        vacant_since_ms=header.rollback_at_ms if header.is_vacant else 0,  # any later rollback clears `is_vacant`
-        owner="" if header.asked_offset == header.started_offset else header.instance,
+        vacant_since_ms=header.rollback.at_ms
+        if header.lease.awaits_agent
+        else 0,  # any later rollback clears `awaits_agent`
+        owner="" if header.asked_offset == header.started_offset else header.lease.instance,
         parent_workflow_id="" if header.parent_link is None else header.parent_link.parent_id,
         parent_workflow_offset=NOWHERE if header.parent_link is None else header.parent_link.parent_offset,
-        resumptions=tuple([Resumption(*each) for each in header.resumptions]),
+        resumptions=tuple([Resumption(*each) for each in header.lease.resumptions]),
     )
 
 
@@ -115,7 +122,7 @@ def _open_undos(workflow: Workflow, dead: int) -> int:
     """Return how many undos are in progress, or 0 if all that remain are blocked until an operator decides."""
     if workflow.header.observe or (dead and child_side.waits_for_operator(workflow)):
         return 0
-    if (order := workflow.header.undo_order) and order.awaited is Progress.STALLED:
+    if (order := workflow.header.undo_request.order) and order.awaited is Progress.STALLED:
         return 0
     running = sum(1 for number in workflow.undoing if number in workflow.marked and number not in workflow.outstanding)
     return len(workflow.outstanding) - dead + running
@@ -126,7 +133,7 @@ def _savepoint(workflow: Workflow) -> str:
     rollbacks = workflow.header.rollbacks
     if not rollbacks or rollbacks[-1].offset == NOWHERE:
         return ""
-    return next((s.name for s in workflow.header.savepoints if s.offset == rollbacks[-1].offset), "")
+    return next((s.name for s in workflow.header.rollback.savepoints if s.offset == rollbacks[-1].offset), "")
 
 
 def _describe_steps(workflow: Workflow, steps: Iterable[Step]) -> tuple[tuple[ToldStep, ...], str]:

@@ -6,7 +6,8 @@ from amends.processors.aggregate import cut_off_calls
 from amends.processors.aggregate.skipped_work import list_skipped_tools, list_undone_items, list_undone_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import describe_rest
-from amends.processors.model.state import ABSENT, OPEN, PRESENT, Step, UndoState
+from amends.processors.model.state.step import ABSENT, OPEN, PRESENT, Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions.undo_requests import build_offer
@@ -39,58 +40,63 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
     """Return the attributes of the workflow's status record."""
     header = workflow.header
     found = {RULES: str(CURRENT_RULES)} if header.phase is Phase.RUNNING else {}
-    if header.stop is not None and (pause := header.pause) is not None:
-        until_ms = header.armed_at_ms + header.lease_ms
+    if header.lease.stop is not None and (pause := header.pause) is not None:
+        until_ms = header.armed_at_ms + header.lease.duration_ms
         found |= {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}
-        if header.pause_kind:
-            found[PAUSE_KIND] = header.pause_kind
+        if header.lease.pause_kind:
+            found[PAUSE_KIND] = header.lease.pause_kind
         if tools := _outlasted_tools(workflow, until_ms):
             found[OUTLASTED] = ", ".join(tools[:_TOOLS_MAX])
     if workflow.with_notes and not workflow.is_rolled_back:
         for step in workflow.steps_with_notes():
             listed = _listed_under(workflow, step)
-            is_early = listed == Finding.PENDING and step.notes.probe_at_once
+            is_early = listed == Finding.PENDING and step.inquiry.probe_at_once
             for name in (listed, AT_ONCE) if is_early else filter(None, (listed,)):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
     if header.keeps_answer and header.incidents and header.phase is Phase.SUCCEEDED:
         accepted = (step for step in workflow.steps if any(attempt.accepted for attempt in step.attempts))
         if refused := [step.tool_name for step in accepted if call_status(step) is ABSENT]:
             found[REFUSED_LATER] = " ".join(refused[:_TOOLS_MAX])
-    if header.interruption:
-        found[INTERRUPTION] = header.interruption
+    if header.chat.interruption:
+        found[INTERRUPTION] = header.chat.interruption
         if cut_off := [step.step_id for step in workflow.steps if cut_off_calls.is_being_finished(workflow, step)]:
             found[BEING_FINISHED] = " ".join(cut_off)
-    if header.bookmark:
-        found[BOOKMARK] = header.bookmark
-    if header.unsure_child:
-        found[UNSURE_CHILD] = header.unsure_child
-    if header.refusal:
-        found[BLOCKED] = header.refusal
-    if header.undo_for_ms and has_offer and (offer := build_offer(workflow, is_asked=is_lookup)):
+    if header.chat.bookmark:
+        found[BOOKMARK] = header.chat.bookmark
+    if header.chat.unsure_child:
+        found[UNSURE_CHILD] = header.chat.unsure_child
+    if header.rollback.refusal:
+        found[BLOCKED] = header.rollback.refusal
+    if header.undo_request.undo_for_ms and has_offer and (offer := build_offer(workflow, is_asked=is_lookup)):
         found[OFFER] = encode_offer(offer)
-    if header.undone_by:
-        found[UNDONE_BY] = header.undone_by
+    if header.undo_request.undone_by:
+        found[UNDONE_BY] = header.undo_request.undone_by
         tried = (step for step in workflow.steps if step.undo and step.undo.started and not step.undo.doubt)
         idle = [
-            step for step in tried if step.notes.recreated_by or (step.undo and step.undo.state is UndoState.NOTHING)
+            step for step in tried if step.target.recreated_by or (step.undo and step.undo.state is UndoState.NOTHING)
         ]
         if names := " ".join(shorten(step.step_id) for step in idle[:CALLS_MAX]):
             found[NOT_FOUND] = names
-        if names := " ".join(shorten(it.step_id) for it in workflow.steps if it.notes.has_new_id):
+        if names := " ".join(shorten(it.step_id) for it in workflow.steps if it.target.has_new_id):
             found[RECREATED] = names
-    if header.undo_for_ms and header.rollbacks:
+    if header.undo_request.undo_for_ms and header.rollbacks:
         partial = [step for step in workflow.steps if describe_rest(step, workflow.contract_of(step))]
         if partial:
             found[PARTLY_UNDONE] = " ".join(shorten(step.step_id) for step in partial[:CALLS_MAX])
-    if header.objection:
-        found[OBJECTION] = header.objection
-    if header.is_revoked:
+    if header.undo_request.objection:
+        found[OBJECTION] = header.undo_request.objection
+    if header.rollback.is_revoked:
         found[REVOKED] = "true"
-    may_be_retried = header.asked_offset != header.started_offset or header.retry_within_ms or header.remember_for_ms
-    if may_be_retried or header.undone_ids or header.undone_tools:
+    may_be_retried = (
+        header.asked_offset != header.started_offset or header.job.retry_within_ms or header.job.remember_for_ms
+    )
+    if may_be_retried or header.job.undone_ids or header.job.undone_tools:
         found |= _describe_job(workflow)
-    if header.sharing is not None:
-        found |= {SHARED: header.sharing.verdict, CALLERS: CALLERS_JSON.encode(list(header.sharing.callers))}
+    if header.relatives.sharing is not None:
+        found |= {
+            SHARED: header.relatives.sharing.verdict,
+            CALLERS: CALLERS_JSON.encode(list(header.relatives.sharing.callers)),
+        }
     if header.is_reviewing and header.phase is Phase.SUCCEEDED:
         unsure = (workflow.steps[number] for number in sorted(workflow.expected()))
         if pending := " ".join(step.step_id for step in unsure if workflow.needs_outcome(step)):
@@ -106,28 +112,28 @@ def _describe_job(workflow: Workflow) -> dict[str, str]:
     """Return what a job's tries need to know of this run and the earlier ones."""
     header = workflow.header
     found = {}
-    undone_ids = header.undone_ids
+    undone_ids = header.job.undone_ids
     if header.asked_offset != header.started_offset:  # a retry has asked
         found[TAKEOVER] = find_takeover(workflow)
     if workflow.is_stalled and (header.phase is Phase.TURNED or found.get(TAKEOVER) == LATER):
         found[STALLED] = "true"
-    if (header.retry_within_ms or header.remember_for_ms) and header.parent_link and header.parent_link.asks:
+    if (header.job.retry_within_ms or header.job.remember_for_ms) and header.parent_link and header.parent_link.asks:
         found[WITH_PARENT] = "true"
     if header.phase is Phase.COMPENSATED:
         undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
         undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
         found[UNDONE_TOOLS] = list_undone_tools(workflow)
         found[UNDONE_ITEMS] = list_undone_items(workflow)
-    elif header.phase is Phase.SUCCEEDED and header.undone_tools:
+    elif header.phase is Phase.SUCCEEDED and header.job.undone_tools:
         found[UNDONE_TOOLS] = list_skipped_tools(workflow)
     found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]
     return {name: value for name, value in found.items() if value}
 
 
 def _listed_under(workflow: Workflow, step: Step) -> str:
-    if step.notes.undone_alone and step.child is None:
+    if step.abandonment.undone_alone and step.child is None:
         return ABANDONED
-    if not step.notes.outcome_wanted or step.number in workflow.marked:
+    if not step.inquiry.outcome_wanted or step.number in workflow.marked:
         return ""
     status = call_status(step)
     if status in (PRESENT, ABSENT):

@@ -11,7 +11,7 @@ from __future__ import annotations
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import OutputRecord
-from amends.processors.model.state import NOWHERE
+from amends.processors.model.state.base import NOWHERE
 from amends.schemas._record import replace
 from amends.schemas.rules.status_shards import GUEST
 

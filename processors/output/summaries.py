@@ -8,21 +8,10 @@ from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.aggregate.undo_rechecks import can_recheck, may_land_after_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import describe_edit, find_share
-from amends.processors.model.state import (
-    ABSENT,
-    ATTEMPT_UNKNOWN,
-    CLOSED_UNDO,
-    PRESENT,
-    UNDO_DUE,
-    AttemptState,
-    CallStatus,
-    ClosedBy,
-    Header,
-    Step,
-    StoredIncident,
-    UndoState,
-    truncate_text,
-)
+from amends.processors.model.state.base import StoredIncident, truncate_text
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import ABSENT, ATTEMPT_UNKNOWN, PRESENT, AttemptState, CallStatus, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, ClosedBy, UndoState
 from amends.processors.model.step_queries import (
     call_status,
     find_open_incident,
@@ -87,7 +76,7 @@ def what_to_do(kind: str, incident_id: str = "") -> str:
 
 
 def workflow_report(workflow: Workflow, reported: list[Step] | None = None) -> str:
-    """Return a report of the workflow as of its `folded_to` offset.
+    """Return a report of the workflow as of its last applied event.
 
     It has a headline, a line for each step that starts with "- ", and a line for each residue of their undos.
 
@@ -167,7 +156,7 @@ def _is_in_partial_report(workflow: Workflow, step: Step) -> bool:
 
 def _headline(workflow: Workflow) -> str:
     header = workflow.header
-    back = f"; before that, {header.rollback_reason}" if header.rollbacks else ""
+    back = f"; before that, {header.rollback.reason}" if header.rollbacks else ""
     match header.phase:
         case Phase.NONE:
             return "no start of this workflow is known"
@@ -176,20 +165,20 @@ def _headline(workflow: Workflow) -> str:
         case Phase.RUNNING if header.current_stop is not None:
             return f"running; {header.latest_reason}"
         case Phase.RUNNING:
-            return f"waits for an agent: {header.latest_reason}" if header.is_vacant else f"running{back}"
-        case Phase.FINISHING | Phase.SUCCEEDED if header.interruption:
+            return f"waits for an agent: {header.latest_reason}" if header.lease.awaits_agent else f"running{back}"
+        case Phase.FINISHING | Phase.SUCCEEDED if header.chat.interruption:
             return "interrupted; its finished calls are kept"
         case Phase.FINISHING:
             return f"success was reported; waiting for outcomes{back}"
         case Phase.SUCCEEDED:
             return f"succeeded{_describe_check(workflow) if back else ''}{back}"
         case Phase.TURNED:
-            return f"being undone: {header.rollback_reason}"
+            return f"being undone: {header.rollback.reason}"
         case Phase.COMPENSATED:
-            return f"undone{_describe_check(workflow)}: {header.rollback_reason}"
+            return f"undone{_describe_check(workflow)}: {header.rollback.reason}"
         case Phase.CLOSED_WITH_LOSS:
             kept = "observe mode, nothing was undone" if header.observe else "closed with a loss that was accepted"
-            return f"{kept}{_describe_check(workflow)}: {header.rollback_reason}"
+            return f"{kept}{_describe_check(workflow)}: {header.rollback.reason}"
 
 
 def _describe_check(workflow: Workflow) -> str:
@@ -213,10 +202,14 @@ def fate(workflow: Workflow, step: Step) -> str:
     if what is ABSENT and step.effect is Effect.NONE and call_status(step) is not ABSENT:
         return _OF_UNDO[UndoState.NOTHING]
     if what is ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
-        return "no effect was found" if step.recheck_at_ms and not is_doubted_refusal(step) else "did not happen"
+        return (
+            "no effect was found"
+            if step.reconciliation.recheck_at_ms and not is_doubted_refusal(step)
+            else "did not happen"
+        )
     if undo is None:
         return "happened, waits to be undone" if marked and what is PRESENT else _OF_CALL[what]
-    stays = step.loss_accepted_by and stays_on_request(step, workflow.header)
+    stays = step.decisions.loss_accepted_by and stays_on_request(step, workflow.header)
     outcome = "stays in effect" if stays else _OF_UNDO[undo.state]
     if undo.state not in CLOSED_UNDO:
         if (later := find_awaited_step(workflow, step)) is not None:
@@ -234,9 +227,9 @@ def fate(workflow: Workflow, step: Step) -> str:
         outcome += ". A request got no answer, and amends does not check whether it lands later"
     elif has_lost_answer and find_open_incident(step.incidents, "contradiction"):
         outcome += ", but a request that got no answer may have landed since"
-    elif step.notes.recreated_by and find_open_incident(step.incidents, "contradiction"):
+    elif step.target.recreated_by and find_open_incident(step.incidents, "contradiction"):
         outcome = "its undo has run, but the effect may remain under a new id"
-    if undo.edited_arguments:
+    if undo.edit.arguments:
         outcome += describe_share(workflow, step)
     later_update, recount = find_undo_warnings(step)
     if undo.state is UndoState.LOSS and (later_update or recount):
@@ -292,7 +285,7 @@ def find_sent_key(step: Step, contract: Contract | None) -> str:
     terms = None if contract is None else contract.undo
     if undo is None or terms is None or terms.idempotency is not Idempotency.KEY or not undo.started:
         return ""
-    was_only_deferred = undo.state in (UndoState.DUE, UndoState.DEAD) and not (undo.spent or undo.doubt)
+    was_only_deferred = undo.state in (UndoState.DUE, UndoState.DEAD) and not (undo.failures.counted or undo.doubt)
     return "" if was_only_deferred else undo_key(step.step_id, undo.generation)
 
 
@@ -332,8 +325,12 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
         if edit := describe_edit(step, workflow.contract_of(step)):
             parts.append(edit)
         if step.undo is not None and step.undo.started:
-            last = "" if step.undo.last_error in incident.reason else f"; last error: {step.undo.last_error}"
-            parts.append(f"Undo attempts used: {step.undo.spent}{last}.")
+            last = (
+                ""
+                if step.undo.failures.last_error in incident.reason
+                else f"; last error: {step.undo.failures.last_error}"
+            )
+            parts.append(f"Undo attempts used: {step.undo.failures.counted}{last}.")
             contract = workflow.contract_of(step)
             if key := find_sent_key(step, contract):
                 parts.append(f"The undo's idempotency key: {key}.")

@@ -24,7 +24,8 @@ from amends.processors.aggregate.covered_steps import (
 from amends.processors.aggregate.dependency_graph import DependencyGraph, Rank
 from amends.processors.aggregate.linear_order import LinearOrder
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO, UNDO_DUE, UNDO_OPEN, Step
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, UNDO_OPEN
 from amends.processors.model.step_queries import has_open_attempt, settles_at_ms, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.undo_attempts import abandoned_at_ms

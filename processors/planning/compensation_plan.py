@@ -20,17 +20,10 @@ from amends.processors.aggregate.reconciliation_schedule import NEVER, Due
 from amends.processors.aggregate.safeguards.overwrites import follows_own_write
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_touch_the_same
-from amends.processors.model.state import (
-    ATTEMPT_UNKNOWN,
-    CLOSED_PHASES,
-    CLOSED_UNDO,
-    NOWHERE,
-    UNDO_DEAD,
-    UNDO_DUE,
-    CallStatus,
-    Step,
-    Undo,
-)
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import CLOSED_PHASES
+from amends.processors.model.state.step import ATTEMPT_UNKNOWN, CallStatus, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDO_DUE, Undo
 from amends.processors.model.step_queries import (
     call_status,
     find_recheck_after_undo_ms,
@@ -134,7 +127,7 @@ def _steps_to_probe(
     if now_ms < probes.asked_at_ms:  # the clock went back, so a postponed probe may have been sent again since
         probes.invalidate_all()
     probes.asked_at_ms = now_ms
-    under = (phase, workflow.header.is_vacant)
+    under = (phase, workflow.header.lease.awaits_agent)
     probes.refresh(now_ms, under, lambda number: _probe_due(workflow, workflow.steps[number], now_ms))
     asked: list[tuple[Step, Contract]] = []
     for number in sorted(probes.due(now_ms)):
@@ -198,7 +191,7 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
         return Due(recheck_at_ms, 0, None)
     if contract is None or contract.probe is None:
         return NEVER
-    if step.notes.probe_at_once and call_status(step) is CallStatus.OPEN:
+    if step.inquiry.probe_at_once and call_status(step) is CallStatus.OPEN:
         return Due(0, 0, None)
     marked = step.number in workflow.marked
     is_outcome_wanted = step.number in workflow.outstanding or (not marked and workflow.needs_outcome(step))
@@ -222,7 +215,7 @@ def _plan_undos(
     made: Plan,
     overtaking: list[Step],
 ) -> None:
-    if (order := workflow.header.undo_order) and order.is_held:
+    if (order := workflow.header.undo_request.order) and order.is_held:
         made.is_held_up = True
         return
     found = ready(workflow, bounds, now_ms, made.wake, overtaking)
@@ -250,12 +243,12 @@ def _plan_resend(workflow: Workflow, step: Step, contract: Contract, now_ms: int
 
 
 def _name_of(step: Step) -> tuple[object, ...]:
-    return probe_name(step.step_id, step.probes, _probed_attempts(step))
+    return probe_name(step.step_id, step.reconciliation.probes, _probed_attempts(step))
 
 
 def _probed_attempts(step: Step) -> tuple[str, ...]:
     """Return the attempts that a probe's "absent" applies to. Before they settle or after their undo, it is none."""
-    if step.notes.probe_at_once or find_recheck_after_undo_ms(step):
+    if step.inquiry.probe_at_once or find_recheck_after_undo_ms(step):
         return ()
     return tuple(a.name for a in step.attempts)
 
@@ -302,11 +295,13 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     is_used = idempotency is Idempotency.KEY and undo.first_opened_at_ms > 0
     if is_used and not is_key_remembered(terms, undo.first_opened_at_ms, now_ms):
         idempotency = Idempotency.NEITHER  # a key that the service has forgotten prevents no second effect
-    is_sent = now_ms < undo.accepted_until_ms or (undo.reported_done and idempotency is not Idempotency.KEY)
+    is_sent = now_ms < undo.acceptance.until_ms or (undo.reported_done and idempotency is not Idempotency.KEY)
     guarded = contract.verify is not None and contract.verify.guards
     covered_by = tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else ()
     # The before-image shows that another writer has reverted the call only if no attempt of this undo may have done so.
-    is_untried = undo.generation == 0 and not (undo.doubt or undo.forced) and call_status(step) is CallStatus.PRESENT
+    is_untried = (
+        undo.generation == 0 and not (undo.doubt or undo.decision.forced) and call_status(step) is CallStatus.PRESENT
+    )
     restores = compares or step.number in workflow.safeguards.overwrites
     unsettled = False
     if compares or contract.verify is not None:  # only an undo that reads first can miss an effect that is not visible
@@ -336,8 +331,8 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
         not_after_ms=safe_retry_ends_ms(undo, contract),
         covered_by=covered_by,
         guarded=guarded,
-        forced=undo.forced,
-        overwrites=undo.current_digest if undo.forced else "",
+        forced=undo.decision.forced,
+        overwrites=undo.failures.current_digest if undo.decision.forced else "",
         shields=restores and is_untried and not covered_by and follows_own_write(workflow, step),
     )
 
@@ -364,7 +359,7 @@ def _choose_reader(step: Step, contract: Contract) -> tuple[ProbeTerms, dict[str
     undo = contract.undo or UndoTerms(handler=step.tool_name, lane="default")
     verify_terms = None if contract.restores == COMPARE else contract.verify  # a comparison uses the capture
     if verify_terms is not None and step.undo is not None:
-        arguments = step.undo.edited_arguments or (step.undo_arguments or b"{}").decode()
+        arguments = step.undo.edit.arguments or (step.undo_arguments or b"{}").decode()
         verify = ProbeTerms(verify_terms.handler, kind=undo.kind, lease_ms=undo.lease_ms)
         return verify, {VERIFY_ARGUMENTS: arguments}
     capture = step.tool_name if undo.kind == PYTHON else undo.handler  # a request uses the connection of its undo
@@ -392,7 +387,7 @@ def build_probe(workflow: Workflow, step: Step, contract: Contract, as_of: int, 
         tool_version=step.tool_version,
         handler=probe.handler,
         kind=probe.kind,
-        number=step.probes,
+        number=step.reconciliation.probes,
         attempts=_probed_attempts(step),
         lease_ms=probe.lease_ms,
         attributes=attributes,
@@ -406,8 +401,10 @@ def build_probe(workflow: Workflow, step: Step, contract: Contract, as_of: int, 
 
 def _resend(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_ms: int) -> ResendCommand:
     header = workflow.header
-    attributes = {RESEND_UNDO_FOR: str(header.undo_for_ms), TENANT: header.tenant} if step.is_cut_off else {}
-    if step.is_cut_off and step.present and contract.probe is not None:
+    attributes = (
+        {RESEND_UNDO_FOR: str(header.undo_request.undo_for_ms), TENANT: header.tenant} if step.chat.is_cut_off else {}
+    )
+    if step.chat.is_cut_off and step.present and contract.probe is not None:
         attributes[PROBE_FIRST] = f"{contract.probe.kind} {contract.probe.handler}"
     return ResendCommand(
         workflow_id=header.workflow_id,
@@ -418,7 +415,7 @@ def _resend(workflow: Workflow, step: Step, contract: Contract, as_of: int, now_
         step_id=step.step_id,
         tool_name=step.tool_name,
         tool_version=step.tool_version,
-        number=step.resends,
+        number=step.reconciliation.resends,
         attempts=tuple(a.name for a in step.attempts),
         key=forward_key(step.step_id),
         lease_ms=contract.call.lease_ms,

@@ -12,9 +12,9 @@ from itertools import islice
 from msgspec import DecodeError
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import replace
 from amends.processors.planning.compensation_plan import build_probe, entry
 from amends.processors.transitions.undo_requests import find_intent, lacks_undo_arguments
+from amends.schemas._record import replace
 from amends.schemas.attributes.undo_requests import DRY_AFTER, DRY_ROLE, INTENT_OFFSET
 from amends.schemas.attributes.undos import AFTER_UNDO, VERIFY_ARGUMENTS
 from amends.schemas.commands import ProbeCommand

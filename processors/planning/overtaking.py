@@ -23,7 +23,7 @@ from collections.abc import Collection
 from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import may_be_same_record, may_touch_the_same
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.model.undo_window import warning
 from amends.schemas.contract import GUARDED_UNDO
 from amends.schemas.rules.versions import RULES_OF_1_0
@@ -47,12 +47,12 @@ def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_m
                 covered.append(step)
             continue
         is_down = step.tool_name in down_tools
-        is_failing = is_down or step.overdue_at_ms > 0
+        is_failing = is_down or step.outage.overdue_at_ms > 0
         is_free = not any(_must_follow(workflow, step, later, is_failing=is_failing) for later in passed)
         if is_free and passed and order.held_by(number):
             overtaking.append(step)
-        told_wait_ms = step.told_wait_ms if workflow.header.rules >= RULES_OF_1_0 else 0
-        is_stalled = is_down or 0 < step.overdue_at_ms <= now_ms + told_wait_ms
+        told_wait_ms = step.outage.requested_wait_ms if workflow.header.rules >= RULES_OF_1_0 else 0
+        is_stalled = is_down or 0 < step.outage.overdue_at_ms <= now_ms + told_wait_ms
         if (is_free and not is_stalled) or step.child is not None or workflow.halts_around(step):
             break
         passed += [step, *covered]

@@ -15,16 +15,10 @@ from amends.processors.aggregate.reconciliation_schedule import Due
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
-from amends.processors.model.state import (
-    ATTEMPT_OPEN,
-    CLOSED_UNDO,
-    NOWHERE,
-    RUNNING,
-    CallStatus,
-    Header,
-    Step,
-    UndoState,
-)
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import RUNNING, Header
+from amends.processors.model.state.step import ATTEMPT_OPEN, CallStatus, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UndoState
 from amends.processors.model.step_queries import call_status, find_open_incident, has_open_attempt, outstanding_status
 from amends.processors.model.undo_window import armed_offset
 from amends.processors.steps.reconciliation import (
@@ -57,21 +51,21 @@ class ArmedTimer(NamedTuple):
 def armed_timers(workflow: Workflow, idle_gaps: IdleGaps, now_ms: int) -> Iterator[ArmedTimer]:
     """Yield the workflow's own timers and, of each kind of step timer, those that are due and the next one."""
     header = workflow.header
-    if header.is_vacant:
+    if header.lease.awaits_agent:
         if find_open_incident(header.incidents, "unfinished") is None:
             name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
-            yield ArmedTimer(finish_due_ms(header), header.lease_ms, name, header.epoch)
+            yield ArmedTimer(finish_due_ms(header), header.lease.duration_ms, name, header.epoch)
     elif header.phase is Phase.RUNNING and find_open_incident(header.incidents, "agent_silent") is None:
         due_ms = lease_due_ms(header, idle_gaps)
         name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
-        yield ArmedTimer(due_ms, header.lease_ms, name, header.epoch)
+        yield ArmedTimer(due_ms, header.lease.duration_ms, name, header.epoch)
     if header.deadline_ms is not None and _is_bound(header):
         due_ms = header.started_at_ms + header.deadline_ms
         name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
-        yield ArmedTimer(due_ms, header.lease_ms, name, header.epoch)
+        yield ArmedTimer(due_ms, header.lease.duration_ms, name, header.epoch)
     elif is_being_finished(header):
         name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
-        yield ArmedTimer(finish_due_ms(header), header.lease_ms, name, header.epoch)
+        yield ArmedTimer(finish_due_ms(header), header.lease.duration_ms, name, header.epoch)
     leased = sorted(number for _, number in workflow.leases.upcoming(now_ms))
     for number in leased:
         yield from _attempt_timers(workflow.steps[number])
@@ -115,7 +109,7 @@ def _refresh_reconciliations(workflow: Workflow, now_ms: int) -> None:
         )
 
     workflow.reconciliations.refresh(
-        now_ms, (header.phase is _FINISHING, header.is_vacant, header.observe, header.epoch), look
+        now_ms, (header.phase is _FINISHING, header.lease.awaits_agent, header.observe, header.epoch), look
     )
 
 
@@ -129,7 +123,7 @@ def soonest_ms(
             repeats are what splits the gap when a dead agent is alone on its partition.
     """
     header = workflow.header
-    has_deadline = header.deadline_ms is not None or header.finishing_since_ms
+    has_deadline = header.deadline_ms is not None or header.failures.finishing_since_ms
     needs_all_timers = proposed or header.incidents or has_deadline
     if needs_all_timers:
         timers = armed_timers(workflow, idle_gaps, now_ms)
@@ -153,7 +147,7 @@ def soonest_ms(
 
 def _is_bound(header: Header) -> bool:
     """Whether the deadline still applies. After a failure past the pivot, `finish_within_ms` replaces it."""
-    running = header.phase in (Phase.RUNNING, Phase.FINISHING) and not header.finishing_since_ms
+    running = header.phase in (Phase.RUNNING, Phase.FINISHING) and not header.failures.finishing_since_ms
     return running and find_open_incident(header.incidents, "deadline_passed") is None
 
 

@@ -30,7 +30,7 @@ from amends.kafka.errors import KafkaFault, TopicsWrong
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.processors.model.state import CLOSED_PHASES, Header
+from amends.processors.model.state.header import CLOSED_PHASES, Header
 from amends.processors.runtime.interfaces import ApplicationIdError, EngineError, OtherEngineError
 from amends.processors.runtime.stale_marker import is_changelog_abandoned
 from amends.processors.store import changelog
@@ -181,7 +181,7 @@ def _lost(reader: PartitionReader, topic: str, engine: str, starts: dict[int, in
         header = _header(value)
         if header is None or header.phase in (Phase.NONE, *CLOSED_PHASES):
             continue
-        if max(header.started_offset, header.carried_to + 1) < starts[partition]:
+        if max(header.started_offset, header.replay.snapshot_to + 1) < starts[partition]:
             yield header.workflow_id
 
 

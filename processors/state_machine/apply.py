@@ -10,7 +10,10 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord
-from amends.processors.model.state import UNDO_DEAD, UNDO_DUE, Header, Step, replace, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import UNDO_DEAD, UNDO_DUE
 from amends.processors.output.outbox import open_incident_keys
 from amends.processors.state_machine.decode import is_workflow_key, original_offset, read_breaker_retry, read_event
 from amends.processors.state_machine.lane_control import LaneControl
@@ -28,6 +31,7 @@ from amends.processors.steps.operator_decisions import names_waiting_attempt
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side, parent_side, reducer, workflow_events
+from amends.schemas._record import replace
 from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL
 from amends.schemas.facts import (
     Decision,
@@ -107,7 +111,7 @@ class EventApplier:
                 return found
             found = self._add_run(key, record.offset)
         workflow = found.workflow or self.slots.hot(found)
-        if record.offset <= workflow.header.folded_to:  # the run's snapshot already includes it
+        if record.offset <= workflow.header.applied_to:  # the run's snapshot already includes it
             return found
         if type(event) is WorkflowEvent and event.parent_workflow_id is not None:
             self._apply_child_event(found, event, record)
@@ -179,7 +183,8 @@ class EventApplier:
         before = find_newest_run(self.slots, key, offset)
         if before is not None:
             workflow = self.slots.hot(before)
-            workflow.put_header(replace(workflow.header, superseded=True, superseded_offset=offset))
+            workflow.update_header(superseded=True)
+            workflow.update_replay(superseded_offset=offset)
             self.touched.append(before)
 
     def _apply_to_run(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
@@ -220,7 +225,7 @@ class EventApplier:
             self._lanes.observe(slot, event, record)
         if decided is not None and self._lanes is not None:
             self._lanes.observe_operator(slot, *decided, record.appended_at_ms)
-        if workflow.header.unread or len(self.slots.of(slot.workflow_key)) > 1:
+        if workflow.header.replay.unread or len(self.slots.of(slot.workflow_key)) > 1:
             self._resolve_redrive(record)
 
     def _report_undo_outcome(

@@ -9,7 +9,8 @@ from decimal import Decimal
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputRecord
-from amends.processors.model.state import UNDO_DEAD, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.output.outbox import Outbox, open_incident_keys
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.processors.store.workflow_store import Slot, WorkflowStore
@@ -132,7 +133,7 @@ class LaneControl:
         reason = self.pauses.find_refusal(started)
         if not reason or header.observe:
             return
-        workflow.put_header(replace(header, refusal=reason))
+        workflow.update_rollback(refusal=reason)
         refusal = WorkflowEvent(
             workflow_id=header.workflow_id,
             epoch=header.epoch,

@@ -106,7 +106,7 @@ class Lookups:
             return OutputRecord(topic, lookup.answer_key, None, lookup.shard, tuple(found))
         status = build_status_record(workflow, now_ms, is_lookup=True)
         header = workflow.header
-        skips = format_skips(with_skip(header.skips, header.folded_to, folded_to + 1)).encode()
+        skips = format_skips(with_skip(header.skips, header.applied_to, folded_to + 1)).encode()
         headers = headers_of(status, source=self._config.source, event_id=lookup.name, time_ms=now_ms)
         return OutputRecord(
             topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, *found, (SKIPS, skips)]
@@ -123,6 +123,6 @@ class Lookups:
             return None
         slot = find_newest_run(self._slots, key, folded_to)
         workflow = None if slot is None else self._slots.hot(slot)
-        if workflow is None or workflow.header.superseded or workflow.header.folded_to > folded_to:
+        if workflow is None or workflow.header.superseded or workflow.header.applied_to > folded_to:
             return None
         return workflow

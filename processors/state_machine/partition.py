@@ -19,7 +19,8 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.model.policy import lease_due_ms
-from amends.processors.model.state import CLOSED_PHASES, NOWHERE, TURNED_PHASES, Header
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import CLOSED_PHASES, TURNED_PHASES, Header
 from amends.processors.output.backlog import (
     Backlog,
     BacklogCounter,
@@ -297,7 +298,7 @@ class Partition:
     def _update_output(self, slot: Slot, now_ms: int) -> None:
         workflow = slot.workflow or self._slots.hot(slot)
         header = workflow.header
-        if header.folded_to > self.folded_to:  # loaded from a snapshot that the partition has not reached yet
+        if header.applied_to > self.folded_to:  # loaded from a snapshot that the partition has not reached yet
             return
         sent = slot.sent
         assert sent is not None
@@ -309,7 +310,7 @@ class Partition:
             # A buffered request may already have rolled this child back. Withhold its status record, so that no call
             # passes the fence until the replay ends.
             sent.echo = status_signature(workflow)
-        may_command = workflow.outstanding or header.intent or self._admission.concerns(slot, workflow)
+        may_command = workflow.outstanding or header.undo_request.intent or self._admission.concerns(slot, workflow)
         made = self._plan_commands(slot, workflow, sent, now_ms) if may_command else None
         wake_ms = self._outbox.fill(workflow, sent, made, now_ms)
         self._wakes.set(slot, wake_ms)
@@ -328,7 +329,12 @@ class Partition:
         made = None
         admission = self._admission
         may_be_asked = workflow.probes.known and (workflow.with_notes or workflow.header.is_reviewing)
-        if workflow.outstanding or workflow.header.phase is _FINISHING or workflow.header.is_vacant or may_be_asked:
+        if (
+            workflow.outstanding
+            or workflow.header.phase is _FINISHING
+            or workflow.header.lease.awaits_agent
+            or may_be_asked
+        ):
             made = plan(
                 workflow,
                 self.folded_to,
@@ -338,7 +344,7 @@ class Partition:
                 appended_at_ms=self._appended_at_ms,
             )
         checks = []
-        if workflow.header.intent:
+        if workflow.header.undo_request.intent:
             made = made or Plan([], self.folded_to)
             checks = [it for it in list_dry_checks(workflow, self.folded_to, now_ms) if it.lane in self._terms.lanes]
             made.commands += [it for it in checks if it.attributes[DRY_ROLE] != DEPLOYMENT]
@@ -352,7 +358,7 @@ class Partition:
         if made is not None and made.commands:
             made.commands = admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
         inquiries = admission.inquiries
-        if workflow.header.intent or inquiries.concern(slot, workflow):
+        if workflow.header.undo_request.intent or inquiries.concern(slot, workflow):
             made = made or Plan([], self.folded_to)
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
             made.commands += [it for it in checks if it.attributes[DRY_ROLE] == DEPLOYMENT]
@@ -388,7 +394,7 @@ class Partition:
         is_orphan = workflow.header.phase is Phase.NONE and closed_at_ms(workflow) is not None
         if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._terms.grace_ms):
             self._update_archive(slot, workflow.header)
-            if workflow.header.remember_for_ms:
+            if workflow.header.job.remember_for_ms:
                 self._ended.add(workflow.header, self._appended_at_ms)
             self._outbox.forget(workflow, self.folded_to, self._appended_at_ms)
             self._drop(slot)
@@ -424,7 +430,7 @@ class Partition:
     def _schedule_snapshot(self, slot: Slot, header: Header) -> None:
         after_ms = self._terms.carry_after_ms
         if after_ms is not None and header.phase is not Phase.NONE:
-            self._snapshot_timers.set(slot, max(header.started_at_ms, header.carried_at_ms) + after_ms)
+            self._snapshot_timers.set(slot, max(header.started_at_ms, header.replay.snapshot_at_ms) + after_ms)
 
     def timeouts(self, folded_time_ms: int) -> list[OutputRecord]:
         """Return the events to write to the ledger: due Timeouts, and snapshots of long-running workflows.
@@ -542,7 +548,7 @@ class Partition:
         others = list(list_incident_items([*incidents, *self._lanes.incidents.list_open()]))
         for workflow_id, _ in self._outbox.lanes_missing:
             if (workflow := self.workflow(workflow_id)) is not None:
-                others.append((Group(Item.INCIDENT, "", "lane_missing"), workflow.header.rollback_at_ms))
+                others.append((Group(Item.INCIDENT, "", "lane_missing"), workflow.header.rollback.at_ms))
         return Backlog(
             self._partition, self._appended_at_ms, self._backlog.totals(others), self._ended.forgotten_until_ms
         )
@@ -550,7 +556,7 @@ class Partition:
     def workflow(self, workflow_id: str) -> Workflow | None:
         """Return the newest started run of a workflow id, for tests and inspection."""
         held = [self._slots.hot(slot) for slot in self._slots.of(workflow_id.encode()) if slot.parked is None]
-        begun = [w for w in held if w.header.parent_link is None or not w.header.parent_link.unborn]
+        begun = [w for w in held if w.header.parent_link is None or not w.header.parent_link.is_placeholder]
         return begun[-1] if begun else None
 
     def workflow_ids(self) -> list[str]:

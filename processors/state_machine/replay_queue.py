@@ -9,7 +9,8 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord
-from amends.processors.model.state import NOWHERE, Header
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import Header
 from amends.processors.output.outbox import SentRecords
 from amends.processors.state_machine.decode import read_event
 from amends.processors.state_machine.key_index import KeyIndex
@@ -215,7 +216,9 @@ class ReplayQueue:
             if workflow is None or workflow.header.phase is Phase.NONE or self._is_refused(found):
                 continue
             parent_link = workflow.header.parent_link
-            is_child = parent_link is not None and not parent_link.unborn and child_side.is_asked(parent_link, request)
+            is_child = (
+                parent_link is not None and not parent_link.is_placeholder and child_side.is_asked(parent_link, request)
+            )
             if not self._is_requested_child(found, is_child=is_child) and not self._began_meanwhile(replay, found):
                 continue
             is_found = is_found or is_child
@@ -236,7 +239,7 @@ class ReplayQueue:
                 self._replay_again(slot, folded_to)
                 continue
             child_side.asked(workflow, request, record.offset)
-            workflow_events.roll_back_requested_child(workflow, unborn.header, workflow.header.folded_to, at_ms)
+            workflow_events.roll_back_requested_child(workflow, unborn.header, workflow.header.applied_to, at_ms)
         return [*adopted, parked, *resumed], None
 
     def overtaken(self, replay: RunReplay, record: LedgerRecord, folded_to: int) -> Slot | None:
@@ -254,10 +257,10 @@ class ReplayQueue:
                 continue
             workflow = self._slots.hot(slot)
             parent_link = workflow.header.parent_link
-            if parent_link is None or parent_link.unborn or not child_side.is_asked(parent_link, request):
+            if parent_link is None or parent_link.is_placeholder or not child_side.is_asked(parent_link, request):
                 continue
             has_seen_request = workflow is found.workflow and record.offset <= replay.parked.since_offset
-            if not has_seen_request and record.offset < workflow.header.folded_to:
+            if not has_seen_request and record.offset < workflow.header.applied_to:
                 self._replay_again(slot, folded_to)
                 return slot
         return None
@@ -367,8 +370,8 @@ class ReplayQueue:
         if held is None or held.parked is not None:
             return None
         header = self._slots.hot(held).header
-        is_unborn = header.parent_link is not None and header.parent_link.unborn
-        return held if is_unborn and header.folded_to < workflow.header.folded_to else None
+        is_unborn = header.parent_link is not None and header.parent_link.is_placeholder
+        return held if is_unborn and header.applied_to < workflow.header.applied_to else None
 
     def _attach(self, workflow: Workflow) -> Workflow:
         """Link a rebuilt workflow to the partition's contract cache and mark all of it for the next checkpoint."""

@@ -20,7 +20,8 @@ from collections.abc import Iterator
 from enum import Enum
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, NOWHERE, Header
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import CLOSED_PHASES, Header
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side
 from amends.processors.transitions.reducer import is_last_part
@@ -56,17 +57,23 @@ class Unrouted(Enum):
 def closed_at_ms(workflow: Workflow) -> int | None:
     """Return when the workflow's grace period began, or None if anything in it is still open."""
     header = workflow.header
-    if header.unread or workflow.list_open_incidents():
+    if header.replay.unread or workflow.list_open_incidents():
         return None
     if header.phase is Phase.NONE:
         return max((t.closed_at_ms or 0 for t in header.incidents), default=0)
     if header.phase not in CLOSED_PHASES or workflow.is_compensating or header.is_reviewing:
         return None
-    if header.undo_order and header.undo_order.is_held:  # the older tasks have yet to hear from it
+    if header.undo_request.order and header.undo_request.order.is_held:  # the older tasks have yet to hear from it
         return None
-    if header.sharing is not None and header.sharing.verdict in UNDECIDED and not workflow.is_rolled_back:
+    if (
+        header.relatives.sharing is not None
+        and header.relatives.sharing.verdict in UNDECIDED
+        and not workflow.is_rolled_back
+    ):
         return None
-    return header.grace_from_ms if header.interruption or header.undo_for_ms else header.closed_at_ms  # saves a call
+    return (
+        header.grace_from_ms if header.chat.interruption or header.undo_request.undo_for_ms else header.closed_at_ms
+    )  # saves a call
 
 
 def is_past_grace(workflow: Workflow, at_ms: int, grace_ms: int) -> bool:
@@ -144,7 +151,7 @@ def find_later_runs(slots: WorkflowStore, run: Slot, at_ms: int, grace_ms: int) 
 
 def is_in_use_at(header: Header, offset: int) -> bool:
     """Whether the run has begun and had not been superseded at `offset`."""
-    return header.phase is not Phase.NONE and (not header.superseded or offset < header.superseded_offset)
+    return header.phase is not Phase.NONE and (not header.superseded or offset < header.replay.superseded_offset)
 
 
 def has_pending_replay(held: tuple[Slot, ...]) -> bool:
@@ -174,7 +181,7 @@ def _route_parent_request(slots: WorkflowStore, held: tuple[Slot, ...], request:
     for slot in reversed(held):
         if slot.parked is None and child_side.is_asked(parent_link := slots.hot(slot).header.parent_link, request):
             # A started child's own events do not wait for the replay, so a buffered request would come too late.
-            return Unrouted.WAITING if parked and parent_link is not None and parent_link.unborn else slot
+            return Unrouted.WAITING if parked and parent_link is not None and parent_link.is_placeholder else slot
     return Unrouted.WAITING if parked else Unrouted.UNSEEN
 
 
@@ -193,6 +200,6 @@ def _route_to_newest(
 
 def _with_unread(slots: WorkflowStore, held: tuple[Slot, ...], unread_offset: int) -> Slot | None:
     for slot in held:
-        if slot.parked is None and unread_offset in slots.hot(slot).header.unread:
+        if slot.parked is None and unread_offset in slots.hot(slot).header.replay.unread:
             return slot
     return None

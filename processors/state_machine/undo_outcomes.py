@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.store.workflow_store import Slot
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Fact

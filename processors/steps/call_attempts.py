@@ -23,29 +23,24 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from amends.processors.model.state import (
+from amends.processors.model.state.base import NOWHERE, StoredIncident, truncate_text
+from amends.processors.model.state.step import (
     ABSENT,
     ATTEMPT_OPEN,
     ATTEMPT_SUCCEEDED,
     ATTEMPT_UNKNOWN,
-    CLOSED_UNDO,
     DEFAULT_STEP_LEASE_MS,
-    NOWHERE,
     PRESENT,
     WITHOUT_EFFECT,
     Attempt,
     AttemptState,
     DataFlow,
     Step,
-    StoredIncident,
-    Undo,
-    UndoState,
-    replace,
-    truncate_text,
 )
-from amends.processors.model.step_notes import with_notes
+from amends.processors.model.state.undo import CLOSED_UNDO, Undo, UndoState
 from amends.processors.model.step_queries import call_status, find_open_incident, is_covered
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
+from amends.schemas._record import replace
 from amends.schemas.attributes.calls import LATE, UNDO_UNRESOLVED
 from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.attributes.jobs import LASTING, ON_ERROR, ROLLED_BACK_TO, VALUES, WAS_GONE
@@ -113,10 +108,10 @@ def apply_step_event(step: Step, event: StepEvent, contract: Contract | None, of
         if attempt is None:
             if step.attempts and _is_known(step, contract):
                 started = replace(started, repeats=True)
-            if step.probes:  # earlier probes say nothing about a new send
-                changes["probes"] = changes["probes_before"] = 0
+            if step.reconciliation.probes:  # earlier probes say nothing about a new send
+                step = step.with_reconciliation(probes=0, probes_before=0)
             if event.writer is _COMPENSATOR:
-                changes["resends"] = step.resends + 1
+                step = step.with_reconciliation(resends=step.reconciliation.resends + 1)
             if step.incidents and step.undo is None:  # nor would a decision on the open incident
                 step = without_incident(step, "unknown", at_ms, "it is sent again")
         if step.flow is not None and "flow" not in changes and event.writer is not _COMPENSATOR:
@@ -148,9 +143,9 @@ def time_out(step: Step, name: str, contract: Contract | None, offset: int, at_m
 
 def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> Step:
     """Return the step after evidence from a probe, callback or operator, which applies to the attempts it names."""
-    if event.probe_number is not None and event.probe_number >= step.probes:
+    if event.probe_number is not None and event.probe_number >= step.reconciliation.probes:
         probed_at_ms = at_ms + requested_delay_ms(event.attributes)  # the backoff starts after a Retry-After
-        step = replace(step, probes=event.probe_number + 1, probed_at_ms=probed_at_ms)
+        step = step.with_reconciliation(probes=event.probe_number + 1, probed_at_ms=probed_at_ms)
     named = set(event.attempts)
     if event.decision is Decision.PRESENT:
         if not _is_known_better(step, event):
@@ -195,7 +190,7 @@ def unless_known_absent(before: Step, after: Step, event: Resolution, offset: in
     if event.writer is Party.PERSON or not after.present or call_status(before) is not ABSENT:
         return after
     reason = f"{event.by} reports an effect for a call that was known not to have happened"
-    if before.recheck_at_ms:
+    if before.reconciliation.recheck_at_ms:
         reason = (
             f"the probe of {before.tool_name} found nothing at first, and now finds an effect. If the agent has made "
             "the call again, it may have taken effect twice"
@@ -211,9 +206,9 @@ def _found_origin(step: Step, present: Resolution) -> Origin:
     """
     if step.origin is not Origin.OWN:
         return step.origin
-    if present.origin is not Origin.OWN or not step.shared_key or present.writer is Party.PERSON:
+    if present.origin is not Origin.OWN or not step.duplicates.shared_key or present.writer is Party.PERSON:
         return present.origin
-    was_answered = step.present or step.may_repeat or step.outcome_offset != NOWHERE
+    was_answered = step.present or step.duplicates.may_repeat or step.outcome_offset != NOWHERE
     return Origin.OWN if was_answered else Origin.UNCLEAR
 
 
@@ -256,10 +251,10 @@ def with_incident(step: Step, kind: str, reason: str, offset: int, at_ms: int, *
     if find_open_incident(step.incidents, kind) is not None:
         return step
     if kind in ("unknown", _MISSING):
-        refusal = step.notes.resend_refusal
+        refusal = step.inquiry.resend_refusal
         reason = truncate_text(reason if refusal is None else f"{reason}. The re-send was refused: {refusal}")
     if kind == _MISSING:
-        step = with_notes(step, unresolved=None)
+        step = step.with_target(unresolved=None)
     version = max([version_min, *(t.version + 1 for t in step.incidents if t.kind == kind)])
     kept = tuple(t for t in step.incidents if t.kind != kind)
     return replace(step, incidents=(*kept, StoredIncident(kind, version, reason, offset, at_ms)))
@@ -304,25 +299,27 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
                 "destroys": event.destroys,
             }
             if ON_ERROR in event.attributes:
-                changes["is_on_error"] = True
+                changes["job"] = replace(step.job, is_on_error=True)
+            chat = step.chat
             if INSIDE in event.attributes:
-                changes["inside"] = truncate_text(event.attributes[INSIDE])
+                changes["chat"] = chat = replace(chat, inside=truncate_text(event.attributes[INSIDE]))
             if VALUES in event.attributes:
-                changes["values"] = truncate_text(event.attributes[VALUES])
+                changes["chat"] = replace(chat, values=truncate_text(event.attributes[VALUES]))
+            duplicates = step.duplicates
             if event.is_request or event.shared_key:
                 changes["is_request"] = event.is_request
-                changes.update(
-                    optional=event.optional, shared_key=event.shared_key, finds_existing=event.finds_existing
-                )
+                changes["handling"] = replace(step.handling, optional=event.optional)
+                duplicates = replace(duplicates, shared_key=event.shared_key, finds_existing=event.finds_existing)
+                changes["duplicates"] = duplicates
             if event.image_digest is not None:
-                changes["image_digest"] = event.image_digest[:DIGEST_KEPT]
+                changes["duplicates"] = replace(duplicates, image_digest=event.image_digest[:DIGEST_KEPT])
             if not step.attempts:
                 changes["origin"] = event.origin
         elif event.writer is not _COMPENSATOR and _had_no_effect(step, event.attempt):  # it read a new before-image
             changes = {"destroys": event.destroys, "origin": event.origin}
     elif succeeded or _is_accepted(event) or event.may_repeat:
         if event.may_repeat:
-            changes["may_repeat"] = True
+            changes["duplicates"] = replace(step.duplicates, may_repeat=True)
         if succeeded:
             holds_output = output is not None or undo_arguments is not None
         else:
@@ -335,14 +332,16 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         if flow is not step.flow:
             changes["flow"] = flow
         why = event.attributes.get(UNDO_UNRESOLVED)
-        if why and step.notes.unresolved is None and all(t.kind != _MISSING for t in step.incidents):
-            changes["notes"] = step.notes._replace(unresolved=why[:_REASON_MAX])
-        if step.is_cut_off and step.present and _is_accepted(event):  # the tool has run to its end
-            changes.update(is_cut_off=False, notes=step.notes._replace(undone_alone=False))
+        if why and step.target.unresolved is None and all(t.kind != _MISSING for t in step.incidents):
+            changes["target"] = replace(step.target, unresolved=why[:_REASON_MAX])
+        if step.chat.is_cut_off and step.present and _is_accepted(event):  # the tool has run to its end
+            changes["chat"] = replace(step.chat, is_cut_off=False)
+            changes["abandonment"] = replace(step.abandonment, undone_alone=False)
     elif event.error is not None and event.error.type == INTERRUPTED:
-        changes["optional"] = True  # a success that lists the step as handled neither probes nor reports it
+        # A success that lists the step as handled neither probes nor reports it.
+        changes["handling"] = replace(step.handling, optional=True)
     elif LASTING in event.attributes:
-        changes["has_lasting_error"] = True
+        changes["job"] = replace(step.job, has_lasting_error=True)
     if succeeded or event.status in (StepStatus.UNKNOWN, _STARTED):  # a new attempt may commit, and leave no outcome
         changes["transaction_offset"] = offset if ROLLED_BACK_TO in event.attributes else NOWHERE
     if RESULT_REFERENCE in (step.undo_arguments or b""):  # the offset must stay with the arguments
@@ -356,7 +355,7 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         if succeeded:
             changes["outcome_offset"] = offset
     if succeeded and step.outcome_offset != NOWHERE and _names_second_effect(step, event, contract):
-        changes["replaced_offset"] = step.outcome_offset
+        changes["duplicates"] = replace(changes.get("duplicates", step.duplicates), replaced_offset=step.outcome_offset)
     return changes
 
 
@@ -525,12 +524,13 @@ def _apply_outcome(
         ended = _with_effect(ended, contract)
     given_up = ended.state is _NOT_EXECUTED and ended is not attempt
     if given_up and event.writer is _COMPENSATOR and attempt is not None:
-        changes["resends"] = max(0, step.resends - 1)  # as with RELEASED, nothing was sent, so it does not count
+        resends = max(0, step.reconciliation.resends - 1)  # as with RELEASED, nothing was sent, so it does not count
         if is_permanent_refusal(event):  # added, so that another open re-send cannot give a try back when it ends
-            changes["resends"] += RESENDS_MAX
+            resends += RESENDS_MAX
             # The incident that quotes the refusal may open much later.
             refusal = "" if event.error is None else truncate_text(event.error.message.removesuffix("."))
-            changes["notes"] = changes.get("notes", step.notes)._replace(resend_refusal=refusal)
+            changes["inquiry"] = replace(step.inquiry, resend_refusal=refusal)
+        changes["reconciliation"] = replace(step.reconciliation, resends=resends)
     step = _put(step, index, ended, changes)
     if contradiction:
         reason = f"attempt {event.attempt} ended twice: {attempt.state if attempt else ''} and {event.status.value}"

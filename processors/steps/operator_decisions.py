@@ -19,15 +19,9 @@
 
 from __future__ import annotations
 
-from amends.processors.model.state import (
-    CLOSED_UNDO,
-    NOWHERE,
-    Step,
-    Undo,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO, NO_ACCEPTANCE, Undo, UndoState
 from amends.processors.model.step_queries import find_open_incident, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.outages import end_outage
@@ -38,6 +32,7 @@ from amends.processors.steps.undo_attempts import (
     undo_for_decision,
     with_undo_due,
 )
+from amends.schemas._record import replace
 from amends.schemas.attributes.decisions import ALLOWS_NEW_KEY, ATTEMPT, BEFORE_UNDO, DESTROYED_NOTHING, GENERATION
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import (
@@ -57,7 +52,7 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
         possible = undo.state is UndoState.DEAD and can_be_run(step, contract)
         if find_open_incident(step.incidents, UNDO_WITHHELD) is not None:
             possible = possible and event.forced
-            undo = replace(undo, overruled=(*undo.overruled, undo.withheld), withheld="")
+            undo = undo.with_decision(overruled=(*undo.decision.overruled, undo.decision.withheld), withheld="")
         forced = event.forced and find_open_incident(step.incidents, "changed_since") is not None
         if ALLOWS_NEW_KEY in event.attributes:
             undo = replace(undo, doubt=False, done_from_attempt=NOWHERE)
@@ -74,7 +69,7 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
 
 def decide_undo(step: Step, undo: Undo, decision: Decision, by: str, offset: int, at_ms: int) -> Step:
     """Close an undo with `mark_undone` or `accept_loss`, or note that decision until the open attempt ends."""
-    undo = replace(undo, pending=decision.value, pending_by=by)
+    undo = undo.with_decision(pending=decision.value, pending_by=by)
     return replace(step, undo=undo) if undo.state is UndoState.OPEN else close_by_operator(step, undo, offset, at_ms)
 
 
@@ -86,7 +81,8 @@ def apply_probe_request(step: Step, event: Resolution, contract: Contract | None
         return step
     retried = replace(incident, version=undo.version + 1, closed_by=truncate_text(event.by))
     incidents = tuple(retried if each is incident else each for each in step.incidents)
-    return replace(end_outage(step), undo=None, probes_before=step.probes, incidents=incidents)
+    step = end_outage(step).with_reconciliation(probes_before=step.reconciliation.probes)
+    return replace(step, undo=None, incidents=incidents)
 
 
 def can_probe_again(step: Step, contract: Contract | None) -> bool:
@@ -134,9 +130,9 @@ def why_not_retry_now(step: Step, now_ms: int) -> str | None:
         return "the undo was abandoned: retry its incident instead"
     if undo is None or undo.state in CLOSED_UNDO:
         return "no undo is due"
-    if now_ms < undo.accepted_until_ms:
+    if now_ms < undo.acceptance.until_ms:
         return "the undo has been sent, and the service may still be processing it"
-    return None if undo.spent else "the undo has not failed, so it is not waiting for a backoff"
+    return None if undo.failures.counted else "the undo has not failed, so it is not waiting for a backoff"
 
 
 def matches_version(event: Resolution, undo: Undo) -> bool:
@@ -165,7 +161,7 @@ def regrant_undo(
     first_use = fresh or (forgotten_ms is not None and at_ms >= forgotten_ms)
     terms = None if contract is None else contract.undo
     may_be_at_it = undo.doubt and terms is not None and terms.idempotency is Idempotency.NEITHER
-    settled_ms = max(at_ms, undo.accepted_until_ms, undo.not_before_ms)  # until then "still there" may be "not yet"
+    settled_ms = max(at_ms, undo.acceptance.until_ms, undo.not_before_ms)  # until then "still there" may be "not yet"
     granted = replace(
         undo,
         state=UndoState.DUE,
@@ -173,15 +169,11 @@ def regrant_undo(
         attempt=0 if fresh else undo.attempt + 1,
         started=() if fresh else undo.started,
         first_opened_at_ms=0 if first_use else undo.first_opened_at_ms,
-        spent=0,
-        excused=0,
-        retry_until_ms=0,
         version=undo.version + 1,
         not_before_ms=settled_ms if may_be_at_it else at_ms,
         owner="",
-        late=undo.late or is_closed(step, contract, at_ms),
-        accepted_attempt=NOWHERE,
-        accepted_until_ms=0,
-        forced=forced,
+        failures=replace(undo.failures, counted=0, excused=0, retry_until_ms=0),
+        decision=replace(undo.decision, late=undo.decision.late or is_closed(step, contract, at_ms), forced=forced),
+        acceptance=NO_ACCEPTANCE,
     )
     return close_undo_incidents(replace(end_outage(step), undo=granted), at_ms, by)

@@ -14,8 +14,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from amends.processors.model.state import Step, replace
+from amends.processors.model.state.step import NO_OUTAGE, Step
 from amends.processors.model.step_queries import find_recheck_ms, is_doubted_refusal
+from amends.schemas._record import replace
 from amends.schemas.attributes.undos import UNAVAILABLE
 from amends.schemas.contract import Contract, ProbeTerms, UndoTerms
 from amends.schemas.rules.late_requests import UNANSWERED_MAX_MS
@@ -47,31 +48,32 @@ def after_probe(step: Step, attributes: Mapping[str, str], contract: Contract | 
     step = _note_answer(step, attributes, _total_backoff_ms(contract.probe), at_ms)
     if not _is_excused(step, at_ms):
         return step
-    return replace(step, probes_before=min(step.probes, step.probes_before + 1), excused=step.excused + 1)
+    probes_before = min(step.reconciliation.probes, step.reconciliation.probes_before + 1)
+    return step.with_reconciliation(probes_before=probes_before).with_outage(excused=step.outage.excused + 1)
 
 
 def after_resend(step: Step, attributes: Mapping[str, str], at_ms: int) -> Step:
     """Return a step whose re-send has just ended."""
     if UNAVAILABLE not in attributes:
-        return replace(step, overdue_at_ms=0)  # the earlier ones stay excused
+        return step.with_outage(overdue_at_ms=0)  # the earlier ones stay excused
     step = _note_answer(step, attributes, RESENDS_TAKE_MS, at_ms)
-    return replace(step, excused=step.excused + 1) if _is_excused(step, at_ms) else step
+    return step.with_outage(excused=step.outage.excused + 1) if _is_excused(step, at_ms) else step
 
 
 def end_outage(step: Step) -> Step:
     """Return a step whose service has answered, or whose limits an operator has reset."""
-    return replace(step, overdue_at_ms=0, excused=0) if step.overdue_at_ms else step
+    return replace(step, outage=NO_OUTAGE) if step.outage.overdue_at_ms else step
 
 
 def _note_answer(step: Step, attributes: Mapping[str, str], overdue_after_ms: int, at_ms: int) -> Step:
     if UNAVAILABLE not in attributes:
         return end_outage(step)
-    overdue_at_ms = step.overdue_at_ms or at_ms + overdue_after_ms
-    return replace(step, overdue_at_ms=overdue_at_ms, told_wait_ms=requested_delay_ms(attributes))
+    overdue_at_ms = step.outage.overdue_at_ms or at_ms + overdue_after_ms
+    return step.with_outage(overdue_at_ms=overdue_at_ms, requested_wait_ms=requested_delay_ms(attributes))
 
 
 def _is_excused(step: Step, at_ms: int) -> bool:
-    return step.overdue_at_ms > 0 and at_ms < step.overdue_at_ms + OUTAGE_MAX_MS
+    return step.outage.overdue_at_ms > 0 and at_ms < step.outage.overdue_at_ms + OUTAGE_MAX_MS
 
 
 def _total_backoff_ms(terms: UndoTerms | ProbeTerms) -> int:

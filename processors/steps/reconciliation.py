@@ -37,7 +37,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from amends.processors.model.state import NOWHERE, AttemptState, CallStatus, Step
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import AttemptState, CallStatus, Step
 from amends.processors.model.step_queries import (
     call_status,
     first_probe_at_ms,
@@ -85,10 +86,10 @@ def next_reconciliation_stage(
     if contract is None:
         return NextStage(ReconciliationStage.INCIDENT, settled_ms)
     if status is CallStatus.UNKNOWN and contract.probe is not None:
-        if step.notes.probe_at_once:
+        if step.inquiry.probe_at_once:
             return NextStage(ReconciliationStage.PROBE, 0)
         ask_at_ms = max(first_probe_at_ms(step, contract), _probe_again_ms(step, contract))
-        has_probes_left = step.probes - step.probes_before < contract.probe.attempts_max
+        has_probes_left = step.reconciliation.probes - step.reconciliation.probes_before < contract.probe.attempts_max
         if has_probes_left or max(ask_at_ms, now_ms) < settled_ms:  # no limit applies while the call may still land
             return NextStage(ReconciliationStage.PROBE, ask_at_ms)
     needs_undo = marked and status is CallStatus.PRESENT
@@ -96,16 +97,18 @@ def next_reconciliation_stage(
         visible_ms = max(attempt.ended_at_ms for attempt in step.attempts) + contract.call.settle_ms
         return NextStage(ReconciliationStage.PROBE, max(visible_ms, _probe_again_ms(step, contract)))
     # After a success has gone on without the call, writing without evidence could revert the user's next request.
-    may_write = marked and not (step.handled and step.notes.undone_alone)
+    may_write = marked and not (step.handling.handled and step.abandonment.undone_alone)
     may_resend = may_write or (marked and contract.call.idempotency is Idempotency.KEY)
     is_harmless_if_absent = contract.undo is not None and (
         contract.undo.idempotency is Idempotency.NATURAL or contract.restores == COMPARE
     )
     may_undo = may_write and contract.effect is not Effect.IRREVERSIBLE and undo_arguments_for(step) is not None
     may_undo_anyway = may_undo and status is CallStatus.UNKNOWN and is_harmless_if_absent
-    resends = step.resends if may_undo_anyway else step.resends - step.excused  # that undo can outlast the outage
+    resends = (
+        step.reconciliation.resends if may_undo_anyway else step.reconciliation.resends - step.outage.excused
+    )  # that undo can outlast the outage
     if may_resend and resends < RESENDS_MAX and can_resend(step, contract, now_ms):
-        if step.is_cut_off and step.present:  # its effect is visible already, and a user is waiting
+        if step.chat.is_cut_off and step.present:  # its effect is visible already, and a user is waiting
             settled_ms = 0
         return NextStage(ReconciliationStage.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
     if status is CallStatus.UNKNOWN:
@@ -148,7 +151,9 @@ def _can_ask_for_output(step: Step, contract: Contract) -> bool:
     if step.present or undo_arguments_for(step) is not None:
         return False
     is_denied = any(incident.kind == "contradiction" for incident in step.incidents)
-    return not is_denied and step.probes - step.probes_before < contract.probe.attempts_max
+    return (
+        not is_denied and step.reconciliation.probes - step.reconciliation.probes_before < contract.probe.attempts_max
+    )
 
 
 def can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
@@ -183,16 +188,20 @@ def _resend_again_ms(step: Step, contract: Contract) -> int:
     An abandoned one's STARTED invalidates the commands still queued in the lane. Without a pause, each of those would
     in turn invalidate the next re-send.
     """
-    if step.excused and step.overdue_at_ms:
+    if step.outage.excused and step.outage.overdue_at_ms:
         last_ms = max(attempt.ended_at_ms for attempt in step.attempts)
-        return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.excused - 1, RESEND_BACKOFF_MAX_MS)
+        return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.outage.excused - 1, RESEND_BACKOFF_MAX_MS)
     given_up = (a.ended_at_ms for a in step.attempts if a.state is AttemptState.NOT_EXECUTED)
     last = max(given_up, default=None)
     return 0 if last is None else last + contract.call.settle_ms
 
 
 def _probe_again_ms(step: Step, contract: Contract) -> int:
-    spent = step.probes - step.probes_before + step.excused
+    spent = step.reconciliation.probes - step.reconciliation.probes_before + step.outage.excused
     if spent == 0 or contract.probe is None:
-        return step.probed_at_ms if step.reply_at_ms else 0  # the probe before a reply may have got a Retry-After
-    return step.probed_at_ms + doubled_ms(contract.probe.backoff_ms, spent - 1, contract.probe.backoff_cap_ms)
+        return (
+            step.reconciliation.probed_at_ms if step.reconciliation.reply_at_ms else 0
+        )  # the probe before a reply may have got a Retry-After
+    return step.reconciliation.probed_at_ms + doubled_ms(
+        contract.probe.backoff_ms, spent - 1, contract.probe.backoff_cap_ms
+    )

@@ -52,26 +52,27 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from amends.processors.model.state import (
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.step import NO_OUTAGE, Step
+from amends.processors.model.state.undo import (
     BLANK_UNDO,
     CLOSED_UNDO,
-    NOWHERE,
+    NO_ACCEPTANCE,
     UNDO_DEAD,
     UNDO_DUE,
     UNDO_NOTHING,
     UNDO_OPEN,
     UNDONE,
+    Acceptance,
     ClosedBy,
-    Step,
     Undo,
     UndoState,
-    replace,
-    truncate_text,
 )
 from amends.processors.model.step_queries import find_open_incident, is_key_remembered
 from amends.processors.model.undo_window import warning
 from amends.processors.steps import outages
 from amends.processors.steps.call_attempts import with_incident, without_incident
+from amends.schemas._record import replace
 from amends.schemas.attributes.children import RESIDUE
 from amends.schemas.attributes.undos import CALLBACK, NO_EFFECT, REPORTED_DONE, UNDO_MAY_LAND_LATE
 from amends.schemas.contract import COMPARE, Contract, Idempotency, UndoTerms
@@ -139,8 +140,8 @@ def undo_timed_out(
     if undo.state is UndoState.DUE and is_retry_unsafe:
         forgotten = "the service no longer remembers its key and cannot be queried"
         silent = "the service accepted it for later but never confirmed it"
-        reason = f"the undo may have taken effect; {silent if undo.accepted_until_ms else forgotten}"
-        return _abandon(step, undo, f"{reason} ({undo.last_error})", offset, at_ms)
+        reason = f"the undo may have taken effect; {silent if undo.acceptance.until_ms else forgotten}"
+        return _abandon(step, undo, f"{reason} ({undo.failures.last_error})", offset, at_ms)
     if undo.state is UndoState.DUE and _is_out_of_time(undo, at_ms):
         return _abandon(step, undo, _out_of_time(undo), offset, at_ms)
     if undo.state is not UndoState.OPEN:
@@ -156,7 +157,9 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
     undo = step.undo
     if undo is None:
         first = replace(undo_for_decision(step) or _first_undo(step), not_before_ms=at_ms)
-        return replace(step, undo=first, overdue_at_ms=0)  # a probe may have found the service down long ago
+        if step.outage.overdue_at_ms:  # a probe may have found the service down long ago
+            step = step.with_outage(overdue_at_ms=0)
+        return replace(step, undo=first)
     if undo.state not in CLOSED_UNDO:
         return step
     generation = undo.generation + 1
@@ -186,10 +189,13 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
     # An `unknown` incident that is already open keeps its version, so that a decision in flight stays valid.
     is_news = kind != "unknown" or find_open_incident(step.incidents, kind) is None
     dead = replace(
-        undo, state=UndoState.DEAD, version=undo.version + is_news, last_error=reason, yields_to_repeat=False
+        undo,
+        state=UndoState.DEAD,
+        version=undo.version + is_news,
+        failures=replace(undo.failures, last_error=reason, yields_to_repeat=False),
     )
     if kind == UNDO_FAILED:
-        dead = replace(dead, is_held_back=True)
+        dead = dead.with_failures(is_held_back=True)
     # The incident keeps the version that operators see, because the undo may be dropped. See `_first_undo`.
     version_min = dead.version if kind == "unknown" else 1
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms, version_min=version_min)
@@ -232,8 +238,8 @@ def safe_retry_ends_ms(undo: Undo, contract: Contract | None) -> int | None:
     if shows_whether_undone(contract):  # the next attempt checks first, so it does not rely on the key
         return None
     terms = contract.undo
-    if terms.idempotency is Idempotency.NEITHER and undo.accepted_until_ms:
-        return undo.accepted_until_ms
+    if terms.idempotency is Idempotency.NEITHER and undo.acceptance.until_ms:
+        return undo.acceptance.until_ms
     reusable_ms = terms.key_reusable_ms
     if terms.idempotency is not Idempotency.KEY or reusable_ms is None:
         return None
@@ -243,9 +249,9 @@ def safe_retry_ends_ms(undo: Undo, contract: Contract | None) -> int | None:
 def abandoned_at_ms(undo: Undo, contract: Contract | None) -> int | None:
     """Return when an undo that is waiting for a retry is abandoned, or None if it can wait indefinitely."""
     forgotten_ms = safe_retry_ends_ms(undo, contract)
-    if not undo.retry_until_ms:
+    if not undo.failures.retry_until_ms:
         return forgotten_ms
-    return undo.retry_until_ms if forgotten_ms is None else min(forgotten_ms, undo.retry_until_ms)
+    return undo.failures.retry_until_ms if forgotten_ms is None else min(forgotten_ms, undo.failures.retry_until_ms)
 
 
 # --- state transitions ----------------------------------------------------------------------------------------------
@@ -266,7 +272,7 @@ def _apply_started(step: Step, undo: Undo, event: UndoEvent, offset: int, at_ms:
     starts_abandoned_attempt = undo.state is UNDO_DEAD and event.attempt == undo.attempt
     if starts_abandoned_attempt and find_open_incident(step.incidents, UNDO_WITHHELD):
         step = without_incident(step, UNDO_WITHHELD, at_ms, "an attempt was already on its way")
-        undo = replace(undo, state=UNDO_DUE, withheld="", version=undo.version + 1)
+        undo = replace(undo, state=UNDO_DUE, version=undo.version + 1, decision=replace(undo.decision, withheld=""))
     if undo.state is UNDO_DUE and event.attempt == undo.attempt:
         lease_ms = event.lease_ms or _DEFAULT_LEASE_MS
         changes |= {"state": UNDO_OPEN, "owner": event.owner, "opened_at_ms": at_ms, "lease_ms": lease_ms}
@@ -305,10 +311,11 @@ def _apply_closing_outcome(
         warnings=read_warnings(evidence, event.attributes) if evidence else NO_WARNINGS,
         residue=truncate_text(event.attributes[RESIDUE]) if RESIDUE in event.attributes else undo.residue,
         closed_by=None,
-        pending="",
         version=undo.version + (1 if undo.state is UNDO_DEAD else 0),
     )
-    step = replace(step, undo=closed, overdue_at_ms=0, excused=0)
+    if undo.decision.pending:
+        closed = closed.with_decision(pending="")
+    step = replace(step, undo=closed, outage=NO_OUTAGE)
     return close_undo_incidents(step, at_ms, "the undo succeeded")
 
 
@@ -350,25 +357,27 @@ def _apply_failure(
     new_key = event.key_refused and (not undo.doubt or _confirms_no_effect(event, undo, contract))
     is_replayed = event.key_refused and not new_key  # the service will repeat this answer however long amends waits
     step, is_excused = outages.after_undo_failure(step, {} if is_replayed else event.attributes, contract, at_ms)
-    undo = replace(undo, last_error=_error_text(event), yields_to_repeat=False)
+    undo = undo.with_failures(last_error=_error_text(event), yields_to_repeat=False)
     undo = _count_attempt(undo, contract, at_ms, is_excused=is_excused)
     # The next attempt replaces `last_error`, but a warning about rows that this one restored must reach the report.
     warnings = read_warnings(_stored_message(event), event.attributes)
     if warnings != NO_WARNINGS:
-        undo = replace(undo, partial=undo.last_error, partial_warnings=warnings)
+        undo = undo.with_failures(partial=undo.failures.last_error, partial_warnings=warnings)
     if not event.retryable:
         changed = event.error is not None and event.error.type == CHANGED_SINCE
-        undo = replace(undo, current_digest=truncate_text(event.current_digest))
+        undo = undo.with_failures(current_digest=truncate_text(event.current_digest))
         why = _error_text(event) if changed else f"rejected permanently: {_error_text(event)}"
         return _abandon(step, undo, why, offset, at_ms, "changed_since" if changed else UNDO_FAILED)
-    if undo.spent - undo.excused >= _attempts_max(contract):
+    if undo.failures.counted - undo.failures.excused >= _attempts_max(contract):
         return _abandon(step, undo, f"{_all_used(undo)}; last error: {_error_text(event)}", offset, at_ms)
-    not_before_ms = at_ms + max(retry_backoff_ms(contract, undo.spent), requested_delay_ms(event.attributes))
+    not_before_ms = at_ms + max(retry_backoff_ms(contract, undo.failures.counted), requested_delay_ms(event.attributes))
     return _schedule_retry(step, undo, not_before_ms, offset, at_ms, new_key=new_key)
 
 
 def _all_used(undo: Undo) -> str:
-    return "its only attempt was used" if undo.spent == 1 else f"all {undo.spent} attempts were used"
+    return (
+        "its only attempt was used" if undo.failures.counted == 1 else f"all {undo.failures.counted} attempts were used"
+    )
 
 
 def _confirms_no_effect(event: UndoEvent, undo: Undo, contract: Contract | None) -> bool:
@@ -376,7 +385,7 @@ def _confirms_no_effect(event: UndoEvent, undo: Undo, contract: Contract | None)
     terms = None if contract is None else contract.undo
     if terms is None or terms.idempotency is not Idempotency.KEY:
         return False
-    return CALLBACK in event.attributes or (NO_EFFECT in event.attributes and not undo.accepted_until_ms)
+    return CALLBACK in event.attributes or (NO_EFFECT in event.attributes and not undo.acceptance.until_ms)
 
 
 def _apply_unknown_outcome(
@@ -389,17 +398,16 @@ def _apply_unknown_outcome(
     event: UndoEvent | None = None,
 ) -> Step:
     asked_ms = at_ms + (0 if event is None else requested_delay_ms(event.attributes))
-    awaited = at_ms < undo.accepted_until_ms
+    awaited = at_ms < undo.acceptance.until_ms
     terms = contract.undo if contract is not None else None
     settled_ms = at_ms + (0 if terms is None else terms.settle_ms)  # also set if abandoned: an operator may retry
     done_from = _done_from(undo, undo.attempt)
     undo = replace(
         undo,
         doubt=True,
-        last_error=message,
-        yields_to_repeat=False,
         not_before_ms=settled_ms,
         done_from_attempt=done_from,
+        failures=replace(undo.failures, last_error=message, yields_to_repeat=False),
     )
     is_excused = False
     if event is not None:
@@ -407,10 +415,12 @@ def _apply_unknown_outcome(
     if not awaited:
         undo = _count_attempt(undo, contract, at_ms, is_excused=is_excused)
     if not awaited and _may_land_late(contract, event):
-        undo = replace(undo, accepted_attempt=undo.attempt, accepted_until_ms=at_ms + LANDS_WITHIN_MS)
-    if not awaited and undo.accepted_attempt != NOWHERE:  # sent again, so reports on older attempts do not apply
-        undo = replace(undo, accepted_attempt=undo.attempt)
-    may_poll = awaited and undo.spent - undo.excused <= _attempts_max(contract)  # a service might answer 202 forever
+        undo = replace(undo, acceptance=Acceptance(undo.attempt, at_ms + LANDS_WITHIN_MS))
+    if not awaited and undo.acceptance.attempt != NOWHERE:  # sent again, so reports on older attempts do not apply
+        undo = replace(undo, acceptance=replace(undo.acceptance, attempt=undo.attempt))
+    may_poll = awaited and undo.failures.counted - undo.failures.excused <= _attempts_max(
+        contract
+    )  # a service might answer 202 forever
     if may_poll and contract is not None:
         polled_ms = max(asked_ms, _polled_at_ms(undo, contract, at_ms))
         return _after_end(step, _grant_next_attempt(undo, polled_ms), offset, at_ms)
@@ -421,10 +431,10 @@ def _apply_unknown_outcome(
     if not is_safe_to_repeat:  # another attempt could pay a refund twice
         reason = "the undo may have taken effect, and the service can neither be queried nor safely called again"
         return _abandon(step, undo, f"{reason} ({message})", offset, at_ms)
-    if undo.spent - undo.excused >= _attempts_max(contract):
-        which = "it" if undo.spent == 1 else "the last"
+    if undo.failures.counted - undo.failures.excused >= _attempts_max(contract):
+        which = "it" if undo.failures.counted == 1 else "the last"
         return _abandon(step, undo, f"{_all_used(undo)}; {which} may have taken effect: {message}", offset, at_ms)
-    not_before_ms = max(settled_ms, asked_ms, at_ms + retry_backoff_ms(contract, undo.spent))
+    not_before_ms = max(settled_ms, asked_ms, at_ms + retry_backoff_ms(contract, undo.failures.counted))
     new_key = event is not None and _confirms_no_effect(event, undo, contract)
     return _schedule_retry(step, undo, not_before_ms, offset, at_ms, new_key=new_key)
 
@@ -447,8 +457,8 @@ def _with_acceptance(undo: Undo, event: UndoEvent, contract: Contract | None, at
         return undo
     if contract is None or contract.undo is None:
         return undo
-    is_another = contract.undo.idempotency is Idempotency.NEITHER and event.attempt > undo.accepted_attempt
-    if at_ms < undo.accepted_until_ms and not is_another:
+    is_another = contract.undo.idempotency is Idempotency.NEITHER and event.attempt > undo.acceptance.attempt
+    if at_ms < undo.acceptance.until_ms and not is_another:
         return undo
     return _start_acceptance(undo, event.attempt, contract.undo, at_ms)
 
@@ -460,13 +470,17 @@ def _unanswered(undo: Undo, contract: Contract | None, at_ms: int) -> Undo:
         return undo
     if terms.idempotency is not Idempotency.NEITHER:
         return undo
-    return undo if at_ms < undo.accepted_until_ms else _start_acceptance(undo, undo.attempt, terms, at_ms)
+    return undo if at_ms < undo.acceptance.until_ms else _start_acceptance(undo, undo.attempt, terms, at_ms)
 
 
 def _start_acceptance(undo: Undo, attempt: int, terms: UndoTerms, at_ms: int) -> Undo:
-    spent = undo.spent + (1 if undo.accepted_until_ms else 0)
+    spent = undo.failures.counted + (1 if undo.acceptance.until_ms else 0)
     until_ms = at_ms + terms.accepted_ms
-    return replace(undo, accepted_attempt=attempt, accepted_until_ms=until_ms, spent=spent, retry_until_ms=0)
+    return replace(
+        undo,
+        acceptance=Acceptance(attempt, until_ms),
+        failures=replace(undo.failures, counted=spent, retry_until_ms=0),
+    )
 
 
 def _polled_at_ms(undo: Undo, contract: Contract, at_ms: int) -> int:
@@ -474,8 +488,8 @@ def _polled_at_ms(undo: Undo, contract: Contract, at_ms: int) -> int:
     terms = contract.undo
     assert terms is not None, "an accepted undo has options"
     if not can_be_tried_again(terms, contract, undo.first_opened_at_ms or at_ms, at_ms):
-        return undo.accepted_until_ms
-    return at_ms + max(terms.settle_ms, retry_backoff_ms(contract, undo.attempt - undo.accepted_attempt + 1))
+        return undo.acceptance.until_ms
+    return at_ms + max(terms.settle_ms, retry_backoff_ms(contract, undo.attempt - undo.acceptance.attempt + 1))
 
 
 def _late_acceptance(step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, at_ms: int) -> Step:
@@ -484,7 +498,7 @@ def _late_acceptance(step: Step, undo: Undo, event: UndoEvent, contract: Contrac
     The attempt granted in the meantime then polls instead of making a second request. If the undo is not in doubt, the
     service has since reported a failure, and the 202 is ignored.
     """
-    is_news = event.generation == undo.generation and undo.accepted_attempt < event.attempt < undo.attempt
+    is_news = event.generation == undo.generation and undo.acceptance.attempt < event.attempt < undo.attempt
     is_undecided = undo.doubt and undo.state in (UndoState.DUE, UndoState.OPEN)
     if not is_news or not is_undecided:
         return step
@@ -493,7 +507,7 @@ def _late_acceptance(step: Step, undo: Undo, event: UndoEvent, contract: Contrac
 
 def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Handle the failure of an accepted attempt, which ends the wait if the next attempt has not started."""
-    named = (event.generation, event.attempt) == (undo.generation, undo.accepted_attempt)
+    named = (event.generation, event.attempt) == (undo.generation, undo.acceptance.attempt)
     has_accepted_attempt_failed = named and event.status is UndoStatus.FAILED
     if not has_accepted_attempt_failed or undo.state is not UndoState.DUE:
         return step
@@ -503,34 +517,42 @@ def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract |
         undo,
         attempt=undo.attempt - 1,  # `_apply_failure` grants the waiting attempt again
         doubt=undo.doubt and not sent_once,
-        accepted_attempt=NOWHERE,
-        accepted_until_ms=0,
+        acceptance=NO_ACCEPTANCE,
     )
     return _apply_failure(step, ended, event, contract, offset, at_ms)
 
 
 def _abandon(step: Step, undo: Undo, reason: str, offset: int, at_ms: int, kind: str = UNDO_FAILED) -> Step:
-    if undo.pending:  # an operator has already decided, while the attempt was running
+    if undo.decision.pending:  # an operator has already decided, while the attempt was running
         return close_by_operator(step, undo, offset, at_ms)
     if undo.reported_done:
-        reason = f"the undo has run and reported success, but no check has confirmed that ({undo.last_error})"
-    dead = replace(undo, state=UndoState.DEAD, version=undo.version + 1, owner="", is_held_back=False)
+        reason = f"the undo has run and reported success, but no check has confirmed that ({undo.failures.last_error})"
+    dead = replace(
+        undo,
+        state=UndoState.DEAD,
+        version=undo.version + 1,
+        owner="",
+        failures=replace(undo.failures, is_held_back=False),
+    )
     return with_incident(replace(step, undo=dead), kind, reason, offset, at_ms)
 
 
 def _count_attempt(undo: Undo, contract: Contract | None, at_ms: int, *, is_excused: bool) -> Undo:
     """Count one attempt that has not succeeded. The first starts `retry_within`."""
     within_ms = contract.undo.retry_within_ms if contract is not None and contract.undo is not None else None
-    until_ms = undo.retry_until_ms or (0 if within_ms is None else at_ms + within_ms)
-    return replace(undo, spent=undo.spent + 1, excused=undo.excused + is_excused, retry_until_ms=until_ms)
+    until_ms = undo.failures.retry_until_ms or (0 if within_ms is None else at_ms + within_ms)
+    return undo.with_failures(
+        counted=undo.failures.counted + 1, excused=undo.failures.excused + is_excused, retry_until_ms=until_ms
+    )
 
 
 def _is_out_of_time(undo: Undo, at_ms: int) -> bool:
-    return 0 < undo.retry_until_ms <= at_ms
+    return 0 < undo.failures.retry_until_ms <= at_ms
 
 
 def _out_of_time(undo: Undo) -> str:
-    return f"the time allowed for retries ended after {undo.spent} attempts; last error: {undo.last_error}"
+    failures = undo.failures
+    return f"the time allowed for retries ended after {failures.counted} attempts; last error: {failures.last_error}"
 
 
 def _schedule_retry(
@@ -550,18 +572,18 @@ def _with_new_key(undo: Undo) -> Undo:
     )
     if not undo.doubt:
         return undo
-    return replace(undo, done_from_attempt=NOWHERE, accepted_attempt=NOWHERE, accepted_until_ms=0)
+    return replace(undo, done_from_attempt=NOWHERE, acceptance=NO_ACCEPTANCE)
 
 
 def _after_end(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
     """Store an undo whose attempt ended without closing it, and apply any decision that waited for that."""
-    return close_by_operator(step, undo, offset, at_ms) if undo.pending else replace(step, undo=undo)
+    return close_by_operator(step, undo, offset, at_ms) if undo.decision.pending else replace(step, undo=undo)
 
 
 def close_by_operator(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
     """Close an undo as its pending `mark_undone` or `accept_loss` decision says."""
-    state = UndoState.UNDONE if undo.pending == Decision.MARK_UNDONE.value else UndoState.LOSS
-    by = undo.pending_by
+    state = UndoState.UNDONE if undo.decision.pending == Decision.MARK_UNDONE.value else UndoState.LOSS
+    by = undo.decision.pending_by
     closed = replace(
         undo,
         state=state,
@@ -571,7 +593,7 @@ def close_by_operator(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
         evidence=f"decided by {by}",
         warnings=NO_WARNINGS,
         closed_by=ClosedBy.OPERATOR,
-        pending="",
+        decision=replace(undo.decision, pending=""),
     )
     return close_undo_incidents(replace(step, undo=closed), at_ms, by)
 

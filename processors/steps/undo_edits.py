@@ -13,9 +13,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from amends.processors.model.state import UNDO_DEAD, EditRejection, Step, StoredIncident, Undo, replace, truncate_text
+from amends.processors.model.state.base import StoredIncident, truncate_text
+from amends.processors.model.state.step import EditRejection, Step
+from amends.processors.model.state.undo import UNDO_DEAD, Undo, UndoEdit
 from amends.processors.model.undo_window import CLOSED
 from amends.processors.steps.operator_decisions import matches_version, regrant_undo
+from amends.schemas._record import replace
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Party, Resolution
 from amends.schemas.payload.codec import encode_payload
@@ -37,7 +40,7 @@ def apply_edit(step: Step, event: Resolution, contract: Contract | None, offset:
     given = event.undo_arguments or b""
     if len(given) > _COPIED_BYTES_MAX:
         given = encode_payload({EDITED_AT: offset})
-    edited = replace(undo, edited_by=truncate_text(event.by), edited_offset=offset, edited_arguments=given.decode())
+    edited = replace(undo, edit=UndoEdit(truncate_text(event.by), offset, given.decode()))
     return regrant_undo(step, edited, event.by, contract, at_ms, fresh=True)
 
 
@@ -65,7 +68,7 @@ def _began_too_late(undo: Undo, open_kinds: set[str]) -> bool:
 def _refused(step: Step, event: Resolution, why: str) -> Step:
     """Append the rejection to the undo's open incidents, replacing any earlier one, and raise their versions."""
     message = f"{_REFUSED}{truncate_text(event.by)} gave are refused: {why}"
-    earlier = {(each.kind, each.opened_offset): each.position for each in step.edit_rejections}
+    earlier = {(each.kind, each.opened_offset): each.position for each in step.decisions.edit_rejections}
     incidents: list[StoredIncident] = []
     rejections: list[EditRejection] = []
     for incident in step.incidents:
@@ -76,4 +79,4 @@ def _refused(step: Step, event: Resolution, why: str) -> Step:
         reason = incident.reason[:position]
         incidents.append(replace(incident, version=incident.version + 1, reason=reason + message))
         rejections.append(EditRejection(incident.kind, incident.opened_offset, len(reason)))
-    return replace(step, incidents=tuple(incidents), edit_rejections=tuple(rejections))
+    return replace(step, incidents=tuple(incidents)).with_decisions(edit_rejections=tuple(rejections))

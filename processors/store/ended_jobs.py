@@ -20,7 +20,8 @@ from hashlib import blake2b
 from struct import Struct
 from typing import NamedTuple
 
-from amends.processors.model.state import NOWHERE, Header
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import Header
 from amends.processors.store.changelog import ENDED_PREFIX
 from amends.schemas.commands import Phase
 from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, RETURNED_NONE, Attempt
@@ -97,7 +98,7 @@ class EndedJobs:
             return
         until_s = min(_SECOND_MAX, _find_expiry_ms(header) // 1000) if ending else 0  # 0 hides an earlier entry
         digest = _digest(header.workflow_id)
-        is_brief = header.remember_for_ms <= PLAIN_REMEMBERED_MS and not header.parent_link
+        is_brief = header.job.remember_for_ms <= PLAIN_REMEMBERED_MS and not header.parent_link
         number = digest[0] + (_BRIEF if is_brief else _LONG)
         bucket = self._buckets[number]
         for entry in _pack(digest, ending or _ENDINGS[0], until_s):
@@ -172,22 +173,22 @@ def _find_last_expiry_ms(entries: bytearray) -> int:
 
 
 def _find_ending(header: Header) -> Ending | None:
-    if not header.remember_for_ms:
+    if not header.job.remember_for_ms:
         return None
-    if header.is_revoked:
+    if header.rollback.is_revoked:
         return Ending(Attempt.REVOKED)
     if header.phase is Phase.SUCCEEDED:
-        return Ending(Attempt.SUCCEEDED, header.result_offset)
+        return Ending(Attempt.SUCCEEDED, header.job.result_offset)
     return Ending(Attempt.LEFT_EFFECT) if header.phase is Phase.CLOSED_WITH_LOSS else None
 
 
 def _is_undone_with_parent(header: Header) -> bool:
     """Whether a job's success no longer counts, so that another parent can queue it again."""
-    return bool(header.remember_for_ms and header.parent_link and header.parent_link.asks and not header.superseded)
+    return bool(header.job.remember_for_ms and header.parent_link and header.parent_link.asks and not header.superseded)
 
 
 def _find_expiry_ms(header: Header) -> int:
-    return max(header.closed_at_ms, header.rollback_at_ms) + header.remember_for_ms
+    return max(header.closed_at_ms, header.rollback.at_ms) + header.job.remember_for_ms
 
 
 def _digest(workflow_id: str) -> bytes:

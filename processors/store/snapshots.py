@@ -21,7 +21,8 @@ from dataclasses import dataclass, field
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord
-from amends.processors.model.state import Header, Step
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
 from amends.processors.store import changelog
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.workflow_store import Slot, WorkflowStore

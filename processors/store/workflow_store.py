@@ -12,7 +12,8 @@ from itertools import islice
 from msgspec import msgpack
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, NOT_STARTED, NOWHERE, Header
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED, Header
 from amends.processors.output.outbox import SentRecords
 from amends.processors.store import changelog
 from amends.processors.store.contract_cache import PartitionContracts

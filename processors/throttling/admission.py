@@ -20,16 +20,8 @@ from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import (
-    ATTEMPT_SUCCEEDED,
-    BLANK_UNDO,
-    CLOSED_UNDO,
-    UNDO_DEAD,
-    UNDO_OPEN,
-    Step,
-    Undo,
-    UndoState,
-)
+from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, Step
+from amends.processors.model.state.undo import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN, Undo, UndoState
 from amends.processors.steps.undo_attempts import can_be_tried_again
 from amends.processors.store import changelog
 from amends.processors.store.timer_queue import TimerQueue
@@ -110,20 +102,20 @@ class Admission:
         was = before.undo or BLANK_UNDO
         if undo is None or undo is before.undo or contract is None:
             return
-        if undo.spent > was.spent:
+        if undo.failures.counted > was.failures.counted:
             if isinstance(event, UndoEvent) and event.error is not None and event.error.type == CHANGED_SINCE:
                 return
             limiter = self._tool(after.tool_name, contract)
-            error = undo.last_error[:ERROR_CHARACTERS]
+            error = undo.failures.last_error[:ERROR_CHARACTERS]
             name = slot.key.decode()
             terms = limiter.breaker_terms
             found = circuit_breaker.after_failure(limiter.breaker, name, was.opened_at_ms, at_ms, error, terms)
             self._set_breaker(limiter, found)
         elif undo.state in CLOSED_UNDO and isinstance(event, UndoEvent):
             limiter = self._tool(after.tool_name, contract)
-            is_late_answer = was.state is UndoState.DUE and not was.accepted_until_ms
+            is_late_answer = was.state is UndoState.DUE and not was.acceptance.until_ms
             if was.state is UNDO_OPEN or is_late_answer or _was_accepted_since(was, contract, limiter.breaker):
-                if before.overdue_at_ms or limiter.breaker.opened_at_ms:
+                if before.outage.overdue_at_ms or limiter.breaker.opened_at_ms:
                     self._assume_announced(limiter, before, at_ms)
                 self._set_breaker(limiter, circuit_breaker.after_success(limiter.breaker, at_ms))
 
@@ -132,7 +124,7 @@ class Admission:
 
         That happens under Faust, which sends incidents ahead of its checkpoints, as releases up to 0.8.0 did.
         """
-        due = (step.reported_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
+        due = (step.outage.reported_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
         if not limiter.breaker.announced and any(due_ms and due_ms < at_ms for due_ms in due):
             self._set_breaker(limiter, dataclasses.replace(limiter.breaker, announced=1))
 
@@ -522,7 +514,7 @@ class Admission:
 
     def is_stalled(self, slot: Slot, workflow: Workflow, now_ms: int) -> bool:
         """Whether a run waits for a reported outage: it has an overdue step, or needs a tool that is down."""
-        if slot in self.outages.tools and any(0 < step.overdue_at_ms <= now_ms for step in workflow.steps):
+        if slot in self.outages.tools and any(0 < step.outage.overdue_at_ms <= now_ms for step in workflow.steps):
             return True
         return any(slot in queue for tool in self.down_tools for queue in self._list_queues(self._tools[tool]))
 
@@ -577,9 +569,9 @@ def _find_priority(workflow: Workflow, command: Command) -> QueuePriority:
     undo = BLANK_UNDO
     if isinstance(command, UndoCommand):
         undo = workflow.steps[workflow.by_id[command.entries[0].step_id]].undo or BLANK_UNDO
-    rollback_at_ms = header.rollbacks[-1].at_ms if header.rollbacks else header.rollback_at_ms
-    since_ms = undo.opened_at_ms if undo.spent else rollback_at_ms
-    return QueuePriority(min(undo.spent, LAST_RANK), since_ms, header.started_offset)
+    rollback_at_ms = header.rollbacks[-1].at_ms if header.rollbacks else header.rollback.at_ms
+    since_ms = undo.opened_at_ms if undo.failures.counted else rollback_at_ms
+    return QueuePriority(min(undo.failures.counted, LAST_RANK), since_ms, header.started_offset)
 
 
 def _heads(workflow: Workflow, commands: Sequence[Command]) -> set[int]:
@@ -601,6 +593,6 @@ def _was_accepted_since(undo: Undo, contract: Contract, breaker: Breaker) -> boo
 
     Finishing an older backlog does not show that the service accepts new requests.
     """
-    if undo.state is not UndoState.DUE or contract.undo is None or not undo.accepted_until_ms:
+    if undo.state is not UndoState.DUE or contract.undo is None or not undo.acceptance.until_ms:
         return False
-    return not breaker.is_open or undo.accepted_until_ms - contract.undo.accepted_ms >= breaker.opened_at_ms
+    return not breaker.is_open or undo.acceptance.until_ms - contract.undo.accepted_ms >= breaker.opened_at_ms

@@ -16,7 +16,8 @@ from dataclasses import replace
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import CLOSED_UNDO, UNDO_DUE, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE
 from amends.processors.output.summaries import what_to_do
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.schemas.attributes.decisions import TARGET, TARGET_KIND

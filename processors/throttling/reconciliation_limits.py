@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import LimitShare, PartitionConfig
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.model.step_queries import is_doubted_refusal
 from amends.processors.output.outbox import command_name
 from amends.processors.store.workflow_store import Slot
@@ -100,9 +100,9 @@ class ReconciliationLimits:
         since_ms = self._waits_since_ms.pop(slot, {})
         started = workflow.header.started_offset
         waiting: dict[int, tuple[Limiter, ...]] = {}
-        for index, step in sorted(new.items(), key=lambda each: each[1].probed_at_ms):
+        for index, step in sorted(new.items(), key=lambda each: each[1].reconciliation.probed_at_ms):
             gates = self._limiters_for(workflow, step)
-            rank = LAST_RANK if is_doubted_refusal(step) else int(step.overdue_at_ms > 0)
+            rank = LAST_RANK if is_doubted_refusal(step) else int(step.outage.overdue_at_ms > 0)
             turns = {gate: QueuePriority(rank, since_ms.get(gate, now_ms), started) for gate in gates}
             if all(self._passes(gate, slot, turn, now_ms) for gate, turn in turns.items()):
                 until_ms = now_ms + self._terms.command_repeat_ms
@@ -137,7 +137,9 @@ class ReconciliationLimits:
         is_refusal = is_doubted_refusal(step)
         name = step.tool_name + _REFUSALS if is_refusal else step.tool_name
         of_tool = self._limiter(lane, name, config.of_tool(contract.undo))
-        of_tool.grows |= is_refusal or step.overdue_at_ms > 0  # the slow start begins with the tool's first outage
+        of_tool.grows |= (
+            is_refusal or step.outage.overdue_at_ms > 0
+        )  # the slow start begins with the tool's first outage
         return self._limiter(lane, "", config.of_lane()), of_tool
 
     def _limiter(self, lane: str, tool: str, share: LimitShare) -> Limiter:
@@ -150,7 +152,7 @@ class ReconciliationLimits:
 
 def _answer_counts(step: Step) -> tuple[int, int]:
     """Return the counts that change when a probe is answered or the call is re-sent."""
-    return step.probes, len(step.attempts)
+    return step.reconciliation.probes, len(step.attempts)
 
 
 def _repeat(slot: Slot, held: dict[int, _Permit], step: Step, now_ms: int, until_ms: int) -> bool:
@@ -185,8 +187,8 @@ def _end(slot: Slot, step: Step, permit: _Permit, now_ms: int) -> None:
     """Release a permit and, if its command was answered, tell the tool's circuit breaker how."""
     limiter = permit.gates[1]
     is_answered = permit.known != _answer_counts(step)
-    _release(slot, step.number, permit, took=is_answered and not step.overdue_at_ms)
-    if is_answered and step.overdue_at_ms:
+    _release(slot, step.number, permit, took=is_answered and not step.outage.overdue_at_ms)
+    if is_answered and step.outage.overdue_at_ms:
         run = slot.key.decode()
         limiter.set_breaker(after_failure(limiter.breaker, run, permit.sent_at_ms, now_ms, "", limiter.breaker_terms))
     elif is_answered:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.model.step_queries import find_recheck_ms, is_doubted_refusal
 from amends.processors.store.timer_queue import TimerQueue
 from amends.processors.store.workflow_store import Slot
@@ -36,8 +36,8 @@ class ToolOutages:
         self.drop(slot)
         steps = (workflow.steps[number] for number in workflow.interrupted - workflow.abandoned)
         waiting = [step for step in steps if _needs_answer(workflow, step)]
-        for step in sorted(waiting, key=lambda step: -step.reported_at_ms):
-            self.runs[step.tool_name].set(slot, step.reported_at_ms)
+        for step in sorted(waiting, key=lambda step: -step.outage.reported_at_ms):
+            self.runs[step.tool_name].set(slot, step.outage.reported_at_ms)
             self.tools.setdefault(slot, set()).add(step.tool_name)
         return waiting
 

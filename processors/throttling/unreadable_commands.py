@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from amends.processors.model.state import truncate_text
+from amends.processors.model.state.base import truncate_text
 from amends.processors.output.summaries import what_to_do
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.schemas.attributes.lanes import COMMAND_KEY, KEYS, KEYS_JSON

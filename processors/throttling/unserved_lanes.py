@@ -20,7 +20,8 @@ from dataclasses import dataclass, field, replace
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import CLOSED_UNDO, Step
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.store.shared_incidents import SharedIncidents
 from amends.processors.store.workflow_store import Slot
 from amends.processors.throttling.admission import RECOUNT_MS
@@ -87,7 +88,11 @@ class UnservedLanes:
         for slot, workflow in runs if self._open else ():
             for step in workflow.steps:
                 contract = workflow.contract_of(step)
-                if contract is not None and step.undo is not None and step.undo.last_error.startswith(NO_HANDLER):
+                if (
+                    contract is not None
+                    and step.undo is not None
+                    and step.undo.failures.last_error.startswith(NO_HANDLER)
+                ):
                     self.answered(lane_of(contract), slot, step, step.undo.opened_at_ms, has_handler=False)
 
     # --- observations -----------------------------------------------------------------------------------------------

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from amends.processors.aggregate.safeguards import manual_reverts
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO, Step, StoredIncident, replace, truncate_text
+from amends.processors.model.state.base import StoredIncident, truncate_text
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.model.step_queries import find_open_incident
 from amends.processors.steps.call_attempts import without_incident
 from amends.processors.transitions import compensation
 from amends.processors.transitions.child_side import SHARED_WORK
+from amends.schemas._record import replace
 from amends.schemas.attributes.decisions import INCIDENT_ID, INCIDENT_VERSION, KIND
 from amends.schemas.commands import Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Resolution
@@ -36,7 +39,7 @@ def acknowledge(workflow: Workflow, event: Resolution, at_ms: int) -> None:
     step = without_incident(workflow.steps[workflow.by_id[event.step_id]], kind, at_ms, event.by)
     workflow.put(step)
     if event.decision is Decision.MARK_UNDONE:
-        offset = workflow.header.folded_to
+        offset = workflow.header.applied_to
         for reverted in manual_reverts.find_reverted(workflow, step, kind, event.by, offset, at_ms):
             compensation.put(workflow, reverted, offset, at_ms)
 
@@ -52,7 +55,7 @@ def acknowledge_page(workflow: Workflow, event: Resolution) -> None:
         noted = replace(incident, closed_by=truncate_text(event.by))
         incidents = tuple(noted if each is incident else each for each in (step or header).incidents)
         if step is None:
-            workflow.put_header(replace(header, incidents=incidents))
+            workflow.update_header(incidents=incidents)
         else:
             workflow.put(replace(step, incidents=incidents))
 

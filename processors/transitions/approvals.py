@@ -11,8 +11,10 @@ import dataclasses
 from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Attempt, AttemptState, Step, replace, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import Attempt, AttemptState, Step
 from amends.processors.steps import call_attempts
+from amends.schemas._record import replace
 from amends.schemas.attributes.incidents import (
     APPROVAL_EPOCH,
     APPROVAL_VERSION,

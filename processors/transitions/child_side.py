@@ -9,7 +9,7 @@ The answer is stored, and sent again for every repeat of the request in case it 
 - SUCCEEDED, if the child is kept for its other callers (see `shared_children`).
 
 If the child is not in memory, the ledger is replayed from the time at which the parent announced it (see
-`state_machine`). If no STARTED is found, a placeholder (`unborn`) is kept: a workflow that has no steps and is already
+`state_machine`). If no STARTED is found, a placeholder is kept: a workflow that has no steps and is already
 rolled back. Should the STARTED arrive later, the child starts out rolled back, so its agent is stopped before its first
 effect.
 
@@ -23,17 +23,10 @@ from __future__ import annotations
 from amends.processors.aggregate.safeguards.last_copies import has_destroyed_nothing
 from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import (
-    CLOSED_PHASES,
-    NOWHERE,
-    Header,
-    ParentLink,
-    ParentRequest,
-    StoredRollback,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.header import CLOSED_PHASES, Header, RollbackDetails, StoredRollback
+from amends.processors.model.state.relatives import ParentLink, ParentRequest
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import (
     find_open_incident,
     find_residue,
@@ -178,9 +171,8 @@ def resumed(workflow: Workflow, event: WorkflowEvent) -> None:
     announced = (*parent_link.announced, at)
     if len(announced) > ANNOUNCED_MAX:
         announced = (announced[0], *announced[2:])
-    destroyed_by = workflow.header.destroyed_by or truncate_text(event.destroyed_by)
-    parent_link = parent_link._replace(announced=announced)
-    workflow.put_header(replace(workflow.header, parent_link=parent_link, destroyed_by=destroyed_by))
+    workflow.update_header(parent_link=parent_link._replace(announced=announced))
+    workflow.update_relatives(destroyed_by=workflow.header.relatives.destroyed_by or truncate_text(event.destroyed_by))
 
 
 def asked(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
@@ -193,10 +185,9 @@ def asked(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
     at = int_attribute(event, CHILD_STARTED_OFFSET)
     before = next((ask for ask in parent_link.asks if ask.announced == at), ParentRequest(at))
     others = (ask for ask in parent_link.asks if ask.announced != at)
-    parent_link = parent_link._replace(asks=tuple(sorted((*others, before._replace(offset=offset)))))
-    workflow.put_header(
-        replace(workflow.header, parent_link=parent_link, destroyed_by=truncate_text(event.destroyed_by))
-    )
+    asks = tuple(sorted((*others, before._replace(offset=offset))))
+    workflow.update_header(parent_link=parent_link._replace(asks=asks))
+    workflow.update_relatives(destroyed_by=truncate_text(event.destroyed_by))
 
 
 def answer(workflow: Workflow) -> None:
@@ -206,9 +197,9 @@ def answer(workflow: Workflow) -> None:
     if parent_link is None or not parent_link.asks:
         return
     current_answer = _current_answer(workflow)
-    asks = tuple(_with_answer(ask, current_answer, header.folded_to) for ask in parent_link.asks)
+    asks = tuple(_with_answer(ask, current_answer, header.applied_to) for ask in parent_link.asks)
     if asks != parent_link.asks:
-        workflow.put_header(replace(header, parent_link=parent_link._replace(asks=asks)))
+        workflow.update_header(parent_link=parent_link._replace(asks=asks))
 
 
 def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest, now_ms: int) -> WorkflowEvent:
@@ -235,7 +226,7 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
         child_workflow_id=header.workflow_id,
         closed_as=ask.answer,
         timestamp_ms=now_ms,
-        attributes={**attributes, UNBORN: "true"} if parent_link.unborn and not is_gone(header) else attributes,
+        attributes={**attributes, UNBORN: "true"} if parent_link.is_placeholder and not is_gone(header) else attributes,
         relative_calls=list_calls(workflow),
     )
 
@@ -250,10 +241,10 @@ def _current_answer(workflow: Workflow) -> str:
     header = workflow.header
     if find_open_incident(header.incidents, CHILD_GONE) is not None:
         return Phase.TURNED.value
-    if header.sharing is not None and not workflow.is_rolled_back:
+    if header.relatives.sharing is not None and not workflow.is_rolled_back:
         if find_open_incident(header.incidents, SHARED_WORK) is not None:
             return Phase.TURNED.value
-        return "" if header.sharing.verdict == Verdict.PENDING else Phase.SUCCEEDED.value
+        return "" if header.relatives.sharing.verdict == Verdict.PENDING else Phase.SUCCEEDED.value
     if header.phase in CLOSED_PHASES:
         return header.phase.value
     return Phase.TURNED.value if waits_for_operator(workflow) else ""
@@ -265,7 +256,7 @@ def waits_for_operator(workflow: Workflow) -> bool:
         return False
     waiting = workflow.waiting()
     if all(_is_dead(workflow, number) or number in waiting for number in workflow.outstanding):
-        return bool(workflow.outstanding or workflow.header.unread)
+        return bool(workflow.outstanding or workflow.header.replay.unread)
     halted = any(workflow.halts_around(workflow.steps[number]) for number in (*workflow.abandoned, *waiting))
     if workflow.header.observe or not (halted or workflow.coverage.is_used):  # no abandoned undo blocks anything
         return False
@@ -306,7 +297,7 @@ def placeholder_child(child_id: str, event: WorkflowEvent, offset: int, at_ms: i
         offset: The request's offset, which serves as the start.
         is_gone: The ledger no longer reaches back to the announcement, so what the child did is unknown.
     """
-    parent_link = ParentLink(event.parent_workflow_id or "", event.parent_workflow_offset, unborn=True)
+    parent_link = ParentLink(event.parent_workflow_id or "", event.parent_workflow_offset, is_placeholder=True)
     parent_link = parent_link._replace(announced=(int_attribute(event, CHILD_STARTED_OFFSET),))
     reason = truncate_text(f"rollback requested by {event.by or 'its parent'} before it began")
     header = Header(
@@ -315,11 +306,10 @@ def placeholder_child(child_id: str, event: WorkflowEvent, offset: int, at_ms: i
         at_ms,
         Phase.TURNED,
         epoch=1,
-        rollback_at_ms=at_ms,
-        rollback_reason=reason,
         rollbacks=(StoredRollback(0, NOWHERE, at_ms, reason),),
         superseded=True,  # so it has no status record, and receives no event that names no run
         parent_link=parent_link,
+        rollback=RollbackDetails(at_ms=at_ms, reason=reason),
     )
     workflow = Workflow(header, {})
     workflow.changed.add(None)
@@ -337,4 +327,4 @@ def is_gone(header: Header) -> bool:
 def is_placeholder_for(header: Header, event: WorkflowEvent) -> bool:
     """Whether `header` is the placeholder for the child that this STARTED starts or resumes."""
     parent_link = header.parent_link
-    return parent_link is not None and parent_link.unborn and is_asked(parent_link, event)
+    return parent_link is not None and parent_link.is_placeholder and is_asked(parent_link, event)

@@ -25,23 +25,9 @@ from amends.processors.aggregate.safeguards.withholding import guard_undo
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.same_record import may_touch_the_same
-from amends.processors.model.state import (
-    ABSENT,
-    ATTEMPT_SUCCEEDED,
-    CLOSED_UNDO,
-    NO_NOTES,
-    NOWHERE,
-    PRESENT,
-    UNDO_DEAD,
-    UNDO_DUE,
-    UNDO_OPEN,
-    CallStatus,
-    Step,
-    Undo,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.step import ABSENT, ATTEMPT_SUCCEEDED, NO_ABANDONMENT, PRESENT, CallStatus, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDO_DUE, UNDO_OPEN, Undo, UndoState
 from amends.processors.model.step_queries import (
     call_status,
     first_sent,
@@ -54,6 +40,7 @@ from amends.processors.steps import call_attempts, undo_attempts
 from amends.processors.steps.operator_decisions import decide_undo
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.processors.transitions import parent_side
+from amends.schemas._record import replace
 from amends.schemas.attributes.contracts import DECLARED, NO_UNDO
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Failure
@@ -76,15 +63,15 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int, *, is_decided_a
         step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT)
     ):  # the workflow was waiting for this
         step = call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN)
-    was_being_finished = step.is_cut_off and cut_off_calls.is_being_finished(workflow, step)
+    was_being_finished = step.chat.is_cut_off and cut_off_calls.is_being_finished(workflow, step)
     if was_being_finished:
         step = cut_off_calls.review(workflow, step, offset, at_ms)
-    if step.notes != NO_NOTES and abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
+    if step.abandonment != NO_ABANDONMENT and abandoned_steps.is_abandoned(step) and not workflow.is_rolled_back:
         step = abandoned_steps.review(workflow, step, offset, at_ms)
     before = workflow.steps[number].undo if number < len(workflow.steps) else None
     if step.undo is not None and not is_decided_alone and _is_new_loss(before, step.undo):
         for kept in list_kept_with(workflow, step):
-            _keep(workflow, workflow.steps[kept.number], step.undo.pending_by, offset, at_ms)
+            _keep(workflow, workflow.steps[kept.number], step.undo.decision.pending_by, offset, at_ms)
     workflow.put(step)
     if workflow.coverage.is_used:
         changed = _advance_with_others(workflow, number, offset, at_ms)
@@ -111,7 +98,7 @@ def _is_new_loss(before: Undo | None, undo: Undo) -> bool:
 def _keep(workflow: Workflow, step: Step, by: str, offset: int, at_ms: int) -> None:
     """Accept the loss of a step that a lost call relies on, unless an attempt may have undone it already."""
     undo = step.undo
-    if undo is None or undo.pending or undo.state in CLOSED_UNDO:
+    if undo is None or undo.decision.pending or undo.state in CLOSED_UNDO:
         return
     if undo.state is UNDO_DUE and undo.doubt:
         reason = f"{step.tool_name} is to stay in effect with a later call, but it may have been undone already"
@@ -130,7 +117,7 @@ def mark_unwanted_jobs(workflow: Workflow, offset: int, at_ms: int) -> None:
 
 def review_relative_calls(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Advance the steps that a call in another workflow of the same tree may have undone."""
-    if workflow.header.relative_calls and workflow.outstanding:
+    if workflow.header.relatives.calls and workflow.outstanding:
         for number in relative_undos.find_concerned(workflow):
             put(workflow, workflow.steps[number], offset, at_ms)
 
@@ -156,8 +143,8 @@ def renew_probes(workflow: Workflow) -> None:
     """
     for number in sorted(workflow.unsure - workflow.marked):
         step = workflow.steps[number]
-        if step.probes > step.probes_before:
-            workflow.put(replace(step, probes_before=step.probes))
+        if step.reconciliation.probes > step.reconciliation.probes_before:
+            workflow.put(step.with_reconciliation(probes_before=step.reconciliation.probes))
 
 
 def advance_all_steps(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -204,7 +191,9 @@ def _covered_by(workflow: Workflow, step: Step) -> set[int]:
 
 
 def _has_changed(before: Undo | None, undo: Undo | None) -> bool:
-    return (before and (before.state, before.doubt, before.alone)) != (undo and (undo.state, undo.doubt, undo.alone))
+    return (before and (before.state, before.doubt, before.overlap.alone)) != (
+        undo and (undo.state, undo.doubt, undo.overlap.alone)
+    )
 
 
 def _advance_covered(workflow: Workflow, changed: set[int], offset: int, at_ms: int) -> None:
@@ -229,22 +218,22 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         workflow.put(parent_side.advance_child(step, outstanding_status(step, workflow.contract_of(step)), at_ms))
         return
     if number not in workflow.outstanding:
-        if step.may_repeat:
+        if step.duplicates.may_repeat:
             step = _report_client_retry(step, offset, at_ms)
             workflow.put(step)
-        if step.replaced_offset != NOWHERE and workflow.header.rules >= RULES_OF_1_0:
+        if step.duplicates.replaced_offset != NOWHERE and workflow.header.rules >= RULES_OF_1_0:
             step = _report_replaced_result(step, offset, at_ms)
             workflow.put(step)
         if step.later_writers:
             step = report_race(workflow, step, offset, at_ms)
             workflow.put(step)
-        if step.image_digest:
+        if step.duplicates.image_digest:
             step = _report_masked_write(workflow, step, offset, at_ms)
             workflow.put(step)
         if step.incidents or (undo is not None and undo.state in (UNDO_DUE, UNDO_DEAD)):
             workflow.put(_without_warning(_cancel_abandoned_undo(_cancel_due_undo(step), at_ms), at_ms))
         return
-    if step.is_cut_off and cut_off_calls.is_being_finished(workflow, step):
+    if step.chat.is_cut_off and cut_off_calls.is_being_finished(workflow, step):
         return
     if undo is not None and undo.state is UNDO_OPEN and not workflow.coverage.is_used:
         return  # only the end of its attempt can advance it
@@ -285,16 +274,18 @@ def _report_client_retry(step: Step, offset: int, at_ms: int) -> Step:
         f"the client retried {step.tool_name} without an idempotency key. The effect of its last try has been undone, "
         "but an earlier try may have left another one"
     )
-    return call_attempts.with_incident(replace(step, may_repeat=False), "duplicate_effect", reason, offset, at_ms)
+    return call_attempts.with_incident(
+        step.with_duplicates(may_repeat=False), "duplicate_effect", reason, offset, at_ms
+    )
 
 
 def _report_replaced_result(step: Step, offset: int, at_ms: int) -> Step:
     """Report once that a call has had results for two effects, of which its undo has taken only one."""
     reason = (
         f"{step.tool_name} was sent again and returned another result, and its undo has covered only one of them. The "
-        f"earlier result is in the event at offset {step.replaced_offset}. Check that neither effect remains"
+        f"earlier result is in the event at offset {step.duplicates.replaced_offset}. Check that neither effect remains"
     )
-    step = replace(step, replaced_offset=NOWHERE)
+    step = step.with_duplicates(replaced_offset=NOWHERE)
     return call_attempts.with_incident(step, "duplicate_effect", reason, offset, at_ms)
 
 
@@ -410,9 +401,9 @@ def _with_undo(workflow: Workflow, step: Step, contract: Contract | None, offset
         return due if kind == undo_window.CLOSED else step
     if kind == "resend":
         return step
-    if step.loss_accepted_by and undo is None and due.undo is not None:
+    if step.decisions.loss_accepted_by and undo is None and due.undo is not None:
         after = offset + 1  # this event may be the call's outcome
-        return decide_undo(due, due.undo, Decision.ACCEPT_LOSS, step.loss_accepted_by, after, at_ms)
+        return decide_undo(due, due.undo, Decision.ACCEPT_LOSS, step.decisions.loss_accepted_by, after, at_ms)
     return undo_attempts.with_undo_dead(due, kind, reason, offset, at_ms)
 
 
@@ -480,7 +471,7 @@ def _obstacle(step: Step, contract: Contract | None, at_ms: int) -> tuple[str, s
         if stage in (ReconciliationStage.PROBE, ReconciliationStage.RESEND):
             return "resend", ""
         why = "needs an output that was never seen: its arguments can't be resolved"
-        if reason := step.notes.unresolved:
+        if reason := step.target.unresolved:
             why = f"can't be run: its arguments could not be resolved from the output or input: {reason}"
         elif step.outcome_offset != NOWHERE:
             why = "can't be run: its arguments could not be resolved from the output (missing there, null or too large)"
@@ -510,7 +501,7 @@ def end_reconciliation(workflow: Workflow, step: Step, offset: int, at_ms: int) 
     contract = None if workflow.header.observe else workflow.contract_of(step)  # observe mode contacts no service
     marked = step.number in workflow.marked and not workflow.header.observe
     what = outstanding_status(step, contract) if marked else call_status(step)
-    if what is CallStatus.PRESENT and step.is_cut_off:  # its key may have expired
+    if what is CallStatus.PRESENT and step.chat.is_cut_off:  # its key may have expired
         put(workflow, step, offset, at_ms)
     elif what is CallStatus.PRESENT:  # its output is missing, and a re-send is no longer possible
         advance_step(workflow, step.number, offset, at_ms)
@@ -521,7 +512,7 @@ def end_reconciliation(workflow: Workflow, step: Step, offset: int, at_ms: int) 
     last = next_reconciliation_stage(step, what, contract, marked=marked, now_ms=at_ms)
     stage = last.stage if at_ms >= last.at_ms else None
     reason = f"it is unknown whether {step.tool_name} took effect, and no probe or re-send is left to try"
-    if (refusal := step.notes.probe_refusal) is not None:
+    if (refusal := step.inquiry.probe_refusal) is not None:
         reason = truncate_text(f"{reason}. The probe was refused: {refusal.removesuffix('.')}")
     if stage is ReconciliationStage.UNDO:
         put(workflow, undo_attempts.with_undo_due(step, at_ms), offset, at_ms)

@@ -15,17 +15,10 @@ from amends.processors.aggregate import (
 from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
-from amends.processors.model.state import (
-    ABSENT,
-    NO_EFFECT,
-    TURNED_PHASES,
-    AttemptState,
-    CallStatus,
-    Step,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import TURNED_PHASES
+from amends.processors.model.state.step import ABSENT, NO_EFFECT, AttemptState, CallStatus, Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
@@ -56,20 +49,20 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Close the workflow if nothing is outstanding, or reopen it if something is. A RUNNING one never closes here."""
     if workflow.header.phase is _FINISHING:
         _finish(workflow, offset, at_ms)
-    elif workflow.header.phase is _SUCCEEDED and any(step.handled for step in workflow.steps):
+    elif workflow.header.phase is _SUCCEEDED and any(step.handling.handled for step in workflow.steps):
         set_reviewing(workflow, handled_requests.review(workflow, offset, at_ms) or _has_rechecks(workflow))
         _report_duplicates(workflow, offset, at_ms)
     elif workflow.header.is_reviewing:  # a rollback takes over the handled requests
         set_reviewing(workflow, _has_rechecks(workflow))
     if workflow.header.phase not in TURNED_PHASES:
-        if workflow.header.sharing is not None:  # an operator may have decided to keep it
+        if workflow.header.relatives.sharing is not None:  # an operator may have decided to keep it
             child_side.answer(workflow)
         return
     phase = _closing_phase(workflow)
     if phase is not workflow.header.phase:
         closed_at_ms = 0 if phase is Phase.TURNED else at_ms
-        workflow.put_header(replace(workflow.header, phase=phase, closed_at_ms=closed_at_ms))
-    if workflow.header.own_tables and phase is not _TURNED:
+        workflow.update_header(phase=phase, closed_at_ms=closed_at_ms)
+    if workflow.header.job.own_tables and phase is not _TURNED:
         own_tables.report(workflow, offset, at_ms)
     if workflow.header.parent_link is not None:
         child_side.answer(workflow)
@@ -82,7 +75,7 @@ def _has_rechecks(workflow: Workflow) -> bool:
 def set_reviewing(workflow: Workflow, is_reviewing: bool) -> None:
     """Note whether a call is still being probed, so that a restore wakes the workflow and it is not evicted."""
     if workflow.header.is_reviewing != is_reviewing:
-        workflow.put_header(replace(workflow.header, is_reviewing=is_reviewing))
+        workflow.update_header(is_reviewing=is_reviewing)
 
 
 def _closing_phase(workflow: Workflow) -> Phase:
@@ -94,7 +87,7 @@ def _closing_phase(workflow: Workflow) -> Phase:
     header = workflow.header
     # Observe mode runs no undo, so it waits only for calls that are in flight.
     unfinished = workflow.live if header.observe else (workflow.outstanding or workflow.undoing)
-    if header.unread or unfinished:  # an unreadable record may hide an effect
+    if header.replay.unread or unfinished:  # an unreadable record may hide an effect
         return _TURNED
     lost = (
         workflow.outstanding
@@ -107,20 +100,20 @@ def _closing_phase(workflow: Workflow) -> Phase:
 def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Evaluate a reported success, once no step is open or unknown and earlier rollbacks are complete."""
     header = workflow.header
-    if header.resumptions:
+    if header.lease.resumptions:
         replaced_agents.leave_out(workflow, offset, at_ms)
     unsure = workflow.unsure if header.observe else workflow.expected()
     released = abandoned_steps.find_released(workflow) if header.rollbacks else set[int]()
-    unsure = {number for number in unsure - released if not workflow.steps[number].handled}
+    unsure = {number for number in unsure - released if not workflow.steps[number].handling.handled}
     undoing = workflow.outstanding | (workflow.undoing & workflow.marked)
     awaits_undos = undoing - released and not header.observe
-    if header.unread or awaits_undos:
+    if header.replay.unread or awaits_undos:
         return
     if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
         return
     denied = [step for step in workflow.steps if _is_denied(step, workflow)]
     reason = f"success was reported, but {denied[0].tool_name} {DENIED}" if denied else ""
-    is_old_job = header.retry_within_ms and header.rules < RULES_OF_1_0
+    is_old_job = header.job.retry_within_ms and header.rules < RULES_OF_1_0
     if denied and not (jobs_before_1_0.keeps_work(workflow, denied) if is_old_job else header.keeps_answer):
         failure_policy.fail(workflow, None, reason, offset, at_ms)
         return
@@ -130,27 +123,27 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
     for number in sorted(released):
         workflow.put(abandoned_steps.release(workflow, workflow.steps[number], offset, at_ms))
     for step in workflow.steps:
-        if step.is_taken_for_failed and call_status(step) is not ABSENT:
-            workflow.put(replace(step, handled=True, optional=False))
+        if step.job.is_taken_for_failed and call_status(step) is not ABSENT:
+            workflow.put(step.with_handling(handled=True, optional=False))
     is_reviewing = handled_requests.review(workflow, offset, at_ms) or (header.is_reviewing and _has_rechecks(workflow))
     for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:
             workflow.put(call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN))
     for step in workflow.steps:
-        if step.is_doubted and step.number not in workflow.marked:
+        if step.reconciliation.is_doubted and step.number not in workflow.marked:
             workflow.put(doubted_refusals.report_finding(step, offset, at_ms))
     _report_duplicates(workflow, offset, at_ms)
-    if header.resumptions:
+    if header.lease.resumptions:
         _report_races(workflow, offset, at_ms)
     acknowledgements.close_obsolete_incidents(workflow, at_ms, "it succeeded")
     if denied and not (is_old_job and jobs_before_1_0.has_only_skipped(workflow, denied)):
         reason += f"; the other calls are kept. Steps that failed: {' '.join(step.step_id for step in denied)}"
         workflow.with_incident("failed_after_success", truncate_text(reason), offset, at_ms)
-    elif header.retry_within_ms and (skipped := list_skipped_tools(workflow)):
+    elif header.job.retry_within_ms and (skipped := list_skipped_tools(workflow)):
         workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)
-    elif header.has_ignored_failure and header.interruption == UNCONTINUED:
+    elif header.lease.has_ignored_failure and header.chat.interruption == UNCONTINUED:
         _report_given_up(workflow, offset, at_ms)
-    workflow.put_header(replace(workflow.header, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing))
+    workflow.update_header(phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing)
 
 
 def note_doubled(workflow: Workflow, success: WorkflowEvent) -> None:
@@ -158,7 +151,7 @@ def note_doubled(workflow: Workflow, success: WorkflowEvent) -> None:
     ids = steps_in(success.attributes, DOUBLED)
     for later, earlier in zip(ids[::2], ids[1::2], strict=False):
         if (step := workflow.find(later)) is not None:
-            workflow.put(replace(step, may_stand_for=truncate_text(earlier)))
+            workflow.put(step.with_duplicates(may_stand_for=truncate_text(earlier)))
 
 
 def _report_duplicates(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -190,13 +183,13 @@ def _report_races(workflow: Workflow, offset: int, at_ms: int) -> None:
     since the last resumption are compared, so a race goes unreported if a third agent resumes the workflow afterwards.
     """
     header = workflow.header
-    resumed_at_ms = max(resumed_ms for _, resumed_ms in header.resumptions)
+    resumed_at_ms = max(resumed_ms for _, resumed_ms in header.lease.resumptions)
     first_steps: dict[tuple[str, str], Step] = {}
     for step in workflow.steps:
         if step.first_at_ms < resumed_at_ms or step.effect is NO_EFFECT or not _is_kept(step, workflow):
             continue
         first = first_steps.setdefault((step.call_id, step.call_digest), step)
-        by_owner = {is_attempt_of(each.attempts[0].name, header.instance) for each in (first, step)}
+        by_owner = {is_attempt_of(each.attempts[0].name, header.lease.instance) for each in (first, step)}
         if len(by_owner) > 1 and not named_records(step):
             reason = f"two agents ran the workflow at once, and both made this call (the other is step {first.step_id})"
             workflow.put(call_attempts.with_incident(step, DUPLICATE_EFFECT, reason, offset, at_ms))
@@ -215,7 +208,7 @@ def _find_first_try(step: Step) -> str:
     for attempt in step.attempts:
         if first_id := retried_step(attempt.name):
             return first_id
-    return step.may_stand_for
+    return step.duplicates.may_stand_for
 
 
 def _is_kept(step: Step, workflow: Workflow) -> bool:
@@ -235,7 +228,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
     """
     if step.number in workflow.marked or call_status(step) is not ABSENT:
         return False
-    if step.handled or abandoned_steps.is_abandoned(step):  # the success does not rely on it
+    if step.handling.handled or abandoned_steps.is_abandoned(step):  # the success does not rely on it
         return False
     absent = {a.state for a in step.attempts if a.absent}
     is_late_refusal = absent == {AttemptState.FAILED}  # harmless if the agent tried again and saw that call fail

@@ -20,7 +20,8 @@ from enum import StrEnum
 
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
-from amends.processors.model.state import TURNED_PHASES, Header, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import TURNED_PHASES, Header
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
 from amends.schemas.inputs.durations import spell_duration
@@ -95,7 +96,7 @@ def _is_not_the_owner(header: Header, event: WorkflowEvent) -> bool:
 
 def is_from_other_scope(header: Header, event: WorkflowEvent) -> bool:
     """Whether an event names a scope (`instance`) other than the workflow's owner."""
-    return bool(event.instance and header.instance) and truncate_text(event.instance) != header.instance
+    return bool(event.instance and header.lease.instance) and truncate_text(event.instance) != header.lease.instance
 
 
 def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: int) -> str | None:
@@ -106,16 +107,16 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
         was_renewed = event.armed_offset != header.armed_offset  # the agent wrote after the Timeout was proposed
         if header.phase is not Phase.RUNNING or was_renewed:
             return None
-        if header.is_vacant:
+        if header.lease.awaits_agent:
             return _finish_overdue_reason(header, at_ms)
         if at_ms < lease_due_ms(header, idle_gaps, at_ms):
             return None
-        lease = spell_duration(header.lease_ms)
+        lease = spell_duration(header.lease.duration_ms)
         pause = header.pause
         if pause is not None:
             return truncate_text(f"the pause ({pause.detail}) expired after {lease}")
-        if header.stop is not None:
-            return truncate_text(f"{header.stop.text}, and was not resumed within {lease}")
+        if header.lease.stop is not None:
+            return truncate_text(f"{header.lease.stop.text}, and was not resumed within {lease}")
         silent_ms = at_ms - header.armed_at_ms
         silence = f"{silent_ms / 1000:.1f} s" if silent_ms < 120_000 else spell_duration(silent_ms)
         return f"the agent went silent for {silence} (lease {lease})"
@@ -123,7 +124,7 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
         return None  # the workflow ended between the proposal and its append
     if is_being_finished(header):
         return _finish_overdue_reason(header, at_ms)
-    if header.finishing_since_ms or header.deadline_ms is None:  # the finish deadline replaces the workflow's
+    if header.failures.finishing_since_ms or header.deadline_ms is None:  # the finish deadline replaces the workflow's
         return None
     if event.kind is not TimeoutKind.DEADLINE or at_ms < header.started_at_ms + header.deadline_ms:
         return None
@@ -131,5 +132,5 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
 
 
 def _finish_overdue_reason(header: Header, at_ms: int) -> str | None:
-    so_long = spell_duration(at_ms - header.finishing_since_ms)
+    so_long = spell_duration(at_ms - header.failures.finishing_since_ms)
     return f"no agent has finished it for {so_long} past its pivot" if at_ms >= finish_due_ms(header) else None

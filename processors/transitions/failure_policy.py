@@ -2,7 +2,7 @@
 
 The pivot is the first call that may have taken effect and is irreversible, or whose tool declares it a pivot. With
 `past_pivot="finish"`, a failure after the pivot keeps the completed steps. The epoch ends, so the failed agent can make
-no more calls, and any call that it starts late is undone. The workflow then waits (`is_vacant`) until an agent resumes
+no more calls, and any call that it starts late is undone. The workflow then waits (`awaits_agent`) until an agent resumes
 it, or the same agent continues in the new epoch.
 
 An incident opens when `finish_attempts_max` or `finish_within_ms` is exceeded. An explicit rollback request, from an
@@ -15,9 +15,11 @@ from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_of
-from amends.processors.model.state import AttemptState, CallStatus, Header, Step, replace
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import AttemptState, CallStatus, Step
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.transitions import rollback
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import MISSING_CREDENTIAL, Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
@@ -41,7 +43,7 @@ def fail(workflow: Workflow, by: FailedBy | None, reason: str, offset: int, at_m
     `by` is None for failures that `failed_by` cannot exclude: a contradicted success, or too many failed calls.
     """
     policy = policy_of(workflow.header)
-    if by is FailedBy.ERROR and workflow.header.is_vacant:
+    if by is FailedBy.ERROR and workflow.header.lease.awaits_agent:
         return  # from the agent whose epoch has ended, so this failure is already counted
     if by is not None and by not in policy.failed_by:
         _report(workflow, by, reason, offset, at_ms)
@@ -61,7 +63,7 @@ def _report(workflow: Workflow, by: FailedBy, reason: str, offset: int, at_ms: i
 def has_failed(workflow: Workflow) -> bool:
     """Whether it is rolled back, its policy has left a failure to an operator, or its agent was interrupted."""
     header = workflow.header
-    if workflow.is_rolled_back or header.is_vacant:
+    if workflow.is_rolled_back or header.lease.awaits_agent:
         return True
     if any(find_open_incident(header.incidents, kind) for kind in _INCIDENTS.values()):
         return True
@@ -85,7 +87,7 @@ def is_pivot(workflow: Workflow, step: Step) -> bool:
 
 def take_over(workflow: Workflow, instance: str, at_ms: int) -> None:
     """Make the resuming scope the workflow's owner, and stop waiting for an agent to finish it."""
-    workflow.put_header(replace(workflow.header, is_vacant=False, instance=instance))
+    workflow.update_lease(awaits_agent=False, instance=instance)
     if find_open_incident(workflow.header.incidents, "unfinished") is not None:
         workflow.without_incident("unfinished", at_ms, f"resumed by {instance or 'an agent'}")
 
@@ -121,11 +123,11 @@ def count_failed_call(workflow: Workflow, step: Step, event: StepEvent, offset: 
     }
     if all(bound is None for bound in bounds.values()):
         return
-    counts = dict(header.failed_calls)
+    counts = dict(header.failures.calls)
     for name, bound in bounds.items():
         if bound is not None:
             counts[name] = counts.get(name, 0) + 1
-    workflow.put_header(replace(header, failed_calls=tuple(sorted(counts.items()))))
+    workflow.update_header(failures=replace(header.failures, calls=tuple(sorted(counts.items()))))
     for name, bound in bounds.items():
         if bound is not None and counts[name] > bound:
             whose = f" of {name}" if name else ""
@@ -141,13 +143,15 @@ def _vacate(workflow: Workflow, reason: str, offset: int, at_ms: int, why: str) 
     here = rollback.RollbackTarget(offset, f"{why} nothing is undone: it waits for an agent to finish it")
     is_too_often = len(workflow.header.rollbacks) >= PARTIAL_ROLLBACKS_MAX
     if is_too_often:  # another rollback would be a full one, so keep the epoch and open an incident
-        workflow.put_header(replace(workflow.header, phase=Phase.RUNNING, rollback_at_ms=at_ms, failed_calls=()))
+        workflow.update_header(phase=Phase.RUNNING, failures=replace(workflow.header.failures, calls=()))
+        workflow.update_rollback(at_ms=at_ms)
     else:
         rollback.start_rollback(workflow, reason, offset, at_ms, here)
     header = workflow.header
-    failures = header.finish_attempts + 1
-    since_ms = header.finishing_since_ms or at_ms
-    workflow.put_header(replace(header, is_vacant=True, finish_attempts=failures, finishing_since_ms=since_ms))
+    failures = header.failures.finish_attempts + 1
+    since_ms = header.failures.finishing_since_ms or at_ms
+    workflow.update_header(failures=replace(header.failures, finish_attempts=failures, finishing_since_ms=since_ms))
+    workflow.update_lease(awaits_agent=True)
     most = policy_of(header).finish_attempts_max
     if failures > most or is_too_often:
         workflow.with_incident(

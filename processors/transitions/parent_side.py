@@ -31,21 +31,12 @@ import dataclasses
 from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import (
-    CLOSED_UNDO,
-    NOWHERE,
-    Attempt,
-    AttemptState,
-    CallStatus,
-    Child,
-    Step,
-    Undo,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.step import Attempt, AttemptState, CallStatus, Child, JobCall, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, Undo, UndoState
 from amends.processors.steps.call_attempts import with_incident, without_incident
 from amends.processors.steps.undo_attempts import with_undo_due
+from amends.schemas._record import replace
 from amends.schemas.attributes.children import (
     AS_OF,
     CHILD_STARTED_OFFSET,
@@ -109,7 +100,7 @@ def announced(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int)
         effect=Effect.COMPENSABLE,
         attempts=(there,),
         child=Child(child_id),
-        queued_by=truncate_text(event.attributes.get(QUEUED_BY, "")),
+        job=JobCall(queued_by=truncate_text(event.attributes.get(QUEUED_BY, ""))),
     )
 
 
@@ -156,18 +147,18 @@ def build_rollback_request(workflow: Workflow, step: Step, now_ms: int) -> Workf
     child_id = step.child.workflow_id
     others = [s for s in workflow.steps if s.child is not None and s.child.workflow_id == child_id]
     since_ms = min((other.first_at_ms for other in others), default=step.first_at_ms)
-    inherited = {CHILD_SKIPS: header.child_skips} if header.child_skips else {}
-    if header.undone_by:
-        inherited[UNDONE_BY] = header.undone_by
-    if header.withheld_for:
-        inherited[WITHHELD_FOR] = header.withheld_for
+    inherited = {CHILD_SKIPS: header.relatives.child_skips} if header.relatives.child_skips else {}
+    if header.undo_request.undone_by:
+        inherited[UNDONE_BY] = header.undo_request.undone_by
+    if header.undo_request.withheld_for:
+        inherited[WITHHELD_FOR] = header.undo_request.withheld_for
     return WorkflowEvent(
         workflow_id=child_id,
         epoch=0,
         status=WorkflowStatus.ROLLBACK_REQUESTED,
         writer=Party.PARENT,
         by=truncate_text(f"its parent {header.workflow_id}"),
-        reason=header.rollback_reason,
+        reason=header.rollback.reason,
         parent_workflow_id=header.workflow_id,
         parent_workflow_offset=header.started_offset,
         child_started_at_ms=step.first_at_ms,
@@ -228,9 +219,9 @@ def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
         state=UndoState.DEAD,
         covered_before=NOWHERE,
         version=undo.version + 1,
-        last_error=reason,
         evidence="",
         warnings=NO_WARNINGS,
         closed_by=None,
+        failures=replace(undo.failures, last_error=reason),
     )
     return with_incident(replace(step, undo=dead), CHILD_WAITS, reason, offset, at_ms)

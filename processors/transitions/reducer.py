@@ -26,19 +26,11 @@ from amends.processors.aggregate import (
     undo_rechecks,
 )
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.amounts import with_amount
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import (
-    ABSENT,
-    NOT_STARTED,
-    NOWHERE,
-    RUNNING,
-    TURNED_PHASES,
-    UNKNOWN,
-    Step,
-    replace,
-    truncate_text,
-)
-from amends.processors.model.step_notes import with_amount, with_notes
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.header import NOT_STARTED, RUNNING, TURNED_PHASES
+from amends.processors.model.state.step import ABSENT, UNKNOWN, Step
 from amends.processors.model.step_queries import call_status, find_open_incident, is_doubted_refusal
 from amends.processors.steps import call_attempts, operator_decisions, outages, undo_attempts, undo_edits
 from amends.processors.steps.reconciliation import is_permanent_refusal
@@ -55,6 +47,7 @@ from amends.processors.transitions import (
 from amends.processors.transitions.compensation import end_resending, put
 from amends.processors.transitions.timeout_events import apply_timeout
 from amends.processors.transitions.workflow_events import AGENT, apply_start, apply_workflow_event, is_free_for
+from amends.schemas._record import replace
 from amends.schemas.attributes.calls import AMOUNT, FENCE
 from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.attributes.decisions import IF_OPEN, IF_UNKNOWN, IN_ADVANCE, KIND
@@ -109,20 +102,20 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         idle_gaps: The partition's idle gaps, with `at_ms` already recorded.
     """
     header = workflow.header
-    if offset <= header.folded_to:
+    if offset <= header.applied_to:
         return
-    if offset - header.folded_to > SKIP_MIN and header.folded_to != NOWHERE:
+    if offset - header.applied_to > SKIP_MIN and header.applied_to != NOWHERE:
         # A later reader of this workflow can seek past the records in between (`schemas.rules.lookups`).
-        header = replace(header, skips=with_skip(header.skips, header.folded_to, offset))
+        header = replace(header, skips=with_skip(header.skips, header.applied_to, offset))
     is_from_its_agent = _renews(workflow, event, at_ms)  # which also shows that the event belongs to this run
     if is_from_its_agent:
-        workflow.put_progress(replace(header, folded_to=offset, armed_offset=offset, armed_at_ms=at_ms))
-        if header.is_vacant and failure_policy.is_agent_active(header, event):
-            failure_policy.take_over(workflow, header.instance, at_ms)
+        workflow.put_progress(replace(header, applied_to=offset, armed_offset=offset, armed_at_ms=at_ms))
+        if header.lease.awaits_agent and failure_policy.is_agent_active(header, event):
+            failure_policy.take_over(workflow, header.lease.instance, at_ms)
         if header.incidents:
             _close_silence_incident(workflow, at_ms)
     else:
-        workflow.put_progress(replace(header, folded_to=offset))
+        workflow.put_progress(replace(header, applied_to=offset))
     if type(event) is WorkflowEvent:
         if event.status is _WORKFLOW_STARTED:
             if child_side.may_begin(event) or _belongs(workflow, event, offset, at_ms):
@@ -165,7 +158,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
     elif isinstance(event, Timeout):
         apply_timeout(workflow, event, offset, at_ms, idle_gaps)
     elif is_last_part(event):  # only a snapshot is left
-        workflow.put_header(replace(workflow.header, carried_at_ms=at_ms, carried_to=event.folded_to))
+        workflow.update_replay(snapshot_at_ms=at_ms, snapshot_to=event.folded_to)
     if workflow.header.phase is not RUNNING:
         completion.close(workflow, offset, at_ms)
     if workflow.asked:
@@ -175,25 +168,25 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
 def apply_unreadable(workflow: Workflow, offset: int, at_ms: int, reason: str) -> None:
     """Note an unreadable record. An incident stays open until the record is redriven or an operator decides."""
     header = workflow.header
-    if offset <= header.folded_to:
+    if offset <= header.applied_to:
         return
-    full = len(header.unread) >= UNREAD_MAX
-    unread = header.unread if full else (*header.unread, offset)
-    beyond = header.unread_beyond + 1 if full else 0
-    skips = with_skip(header.skips, header.folded_to, offset)
-    workflow.put_header(replace(header, folded_to=offset, unread=unread, unread_beyond=beyond, skips=skips))
+    full = len(header.replay.unread) >= UNREAD_MAX
+    unread = header.replay.unread if full else (*header.replay.unread, offset)
+    beyond = header.replay.unread_beyond + 1 if full else 0
+    workflow.update_header(applied_to=offset, skips=with_skip(header.skips, header.applied_to, offset))
+    workflow.update_replay(unread=unread, unread_beyond=beyond)
     workflow.with_incident("unreadable", f"the record at offset {offset} could not be read: {reason}", offset, at_ms)
     if header.phase in (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS):
-        workflow.put_header(replace(workflow.header, phase=Phase.TURNED))
+        workflow.update_header(phase=Phase.TURNED)
     child_side.answer(workflow)
 
 
 def was_read(workflow: Workflow, unread_offset: int, at_ms: int, by: str) -> None:
     """Clear an unreadable record, because its redrive was applied or an operator decided on it."""
     header = workflow.header
-    beyond = workflow.header.unread_beyond
-    unread = tuple(o for o in header.unread if o != unread_offset)
-    if unread == header.unread:
+    beyond = header.replay.unread_beyond
+    unread = tuple(o for o in header.replay.unread if o != unread_offset)
+    if unread == header.replay.unread:
         if beyond and unread_offset > unread[-1]:
             beyond -= 1
         elif unread == (NOWHERE,):
@@ -203,10 +196,10 @@ def was_read(workflow: Workflow, unread_offset: int, at_ms: int, by: str) -> Non
     elif not unread and beyond:  # records that were only counted remain; NOWHERE represents one of them
         unread = (NOWHERE,)
         beyond = beyond - 1
-    workflow.put_header(replace(header, unread=unread, unread_beyond=beyond))
+    workflow.update_replay(unread=unread, unread_beyond=beyond)
     if not unread:
         workflow.without_incident("unreadable", at_ms, by)
-        completion.close(workflow, workflow.header.folded_to, at_ms)
+        completion.close(workflow, workflow.header.applied_to, at_ms)
 
 
 # --- ownership of events ----------------------------------------------------------------------------------------------
@@ -251,7 +244,7 @@ def _renews(workflow: Workflow, event: Fact, at_ms: int) -> bool:
     if event.epoch == header.epoch:
         return True
     named = event.instance if isinstance(event, WorkflowEvent) else ""
-    return event.epoch < header.epoch and named != "" and truncate_text(named) == header.instance
+    return event.epoch < header.epoch and named != "" and truncate_text(named) == header.lease.instance
 
 
 def _close_silence_incident(workflow: Workflow, at_ms: int) -> None:
@@ -275,12 +268,16 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         step = replace(step, contract=contract)
     declared = workflow.contract_of(step)
     after = call_attempts.apply_step_event(step, event, declared, offset, at_ms)
-    if status is _STARTED and workflow.header.resumptions:
+    if status is _STARTED and workflow.header.lease.resumptions:
         after = replaced_agents.note_sender(workflow, step, after, event)
     if AMOUNT in event.attributes:
         after = with_amount(after, event.attributes)
-    may_change_doubt = status is _FAILED and (DOUBTED in event.attributes or step.is_doubted)
-    if step.probes and workflow.header.finishes_calls and doubted_refusals.is_finding_denied(step, after):
+    may_change_doubt = status is _FAILED and (DOUBTED in event.attributes or step.reconciliation.is_doubted)
+    if (
+        step.reconciliation.probes
+        and workflow.header.finishes_calls
+        and doubted_refusals.is_finding_denied(step, after)
+    ):
         after = doubted_refusals.report_denied_finding(after, offset, at_ms)
     elif may_change_doubt and after.attempts != step.attempts and not workflow.header.observe:
         after = doubted_refusals.after_refusal(after, event, declared, at_ms)
@@ -299,7 +296,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     is_late_call = status is not _HEARTBEAT and has_rollback_stopped
     awaits_strict_fence = status is _STARTED and FENCE in event.attributes
     if awaits_strict_fence or is_late_call:
-        workflow.put_header(replace(workflow.header, fenced_offset=offset))
+        workflow.update_header(fenced_offset=offset)
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
     may_be_retry = event.may_repeat or (
         status is _STEP_SUCCEEDED and retried_calls.may_be_retry(workflow, event.attempt)
@@ -307,7 +304,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     if may_be_retry:
         after = retried_calls.with_output_ids(after, event.output_payload)
     put(workflow, after, offset, at_ms)
-    if after.recheck_at_ms:  # a retry suspends the rechecks, which go on if it has had no effect
+    if after.reconciliation.recheck_at_ms:  # a retry suspends the rechecks, which go on if it has had no effect
         completion.set_reviewing(workflow, True)
     if may_be_retry:
         _correct_first_tries(workflow, after, offset, at_ms)
@@ -351,8 +348,8 @@ def _apply_undo_event(workflow: Workflow, event: UndoEvent, offset: int, at_ms: 
     after = undo_attempts.apply_undo_event(step, event, contract, offset, at_ms)
     if NEW_ID in event.attributes:
         missed_records.note_new_id(workflow, step)
-        after = with_notes(after, has_new_id=True)
-    if step.notes.recreated_by:
+        after = after.with_target(has_new_id=True)
+    if step.target.recreated_by:
         after = missed_records.after_old_id(after, contract, offset, at_ms)
     elif MAY_HAVE_MISSED in event.attributes:
         after = missed_records.after_nothing_found(workflow, after, offset, at_ms)
@@ -367,7 +364,7 @@ def _is_undecided(workflow: Workflow, event: Resolution) -> bool:
     step = workflow.find(event.step_id or "")
     if step is None:
         return False
-    if step.undo is not None and step.undo.pending:
+    if step.undo is not None and step.undo.decision.pending:
         return False
     return find_open_incident(step.incidents, event.attributes[IF_OPEN]) is not None
 
@@ -400,13 +397,13 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
             after = doubted_refusals.apply_answer(step, event, offset, at_ms)
         else:
             after = late_findings.apply_answer(workflow, step, event, offset, at_ms)
-            if after.recheck_at_ms:
+            if after.reconciliation.recheck_at_ms:
                 completion.set_reviewing(workflow, True)
         after = unanswered_calls.after_probe(_unless_absent(after, at_ms), event)
         if event.error is not None:
-            is_first_refusal = event.error.type == REQUEST_NOT_ALLOWED and after.notes.probe_refusal is None
+            is_first_refusal = event.error.type == REQUEST_NOT_ALLOWED and after.inquiry.probe_refusal is None
             if is_first_refusal:
-                after = with_notes(after, probe_refusal=truncate_text(event.error.message))
+                after = after.with_inquiry(probe_refusal=truncate_text(event.error.message))
         if step.number not in workflow.marked:  # a marked step is simply undone
             if not is_doubted_refusal(step):
                 after = call_attempts.unless_known_absent(step, after, event, offset, at_ms)
@@ -422,12 +419,12 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         after = undo_edits.apply_edit(step, event, workflow.contract_of(step), offset, at_ms)
     elif IN_ADVANCE in event.attributes and step.undo is None:
         is_valid = event.decision is Decision.ACCEPT_LOSS and step.effect is Effect.IRREVERSIBLE
-        after = replace(step, loss_accepted_by=truncate_text(event.by)) if is_valid else step
+        after = step.with_decisions(loss_accepted_by=truncate_text(event.by)) if is_valid else step
     elif step.undo is None and not is_ready_for_undo:
         return  # there is nothing to undo, or a send is in flight that the operator has not seen
     else:
         after = operator_decisions.apply_undo_decision(step, event, workflow.contract_of(step), offset, at_ms)
-    if after.probes > step.probes:
+    if after.reconciliation.probes > step.reconciliation.probes:
         after = outages.after_probe(after, event.attributes, workflow.contract_of(step), at_ms)
     put(workflow, after, offset, at_ms, is_decided_alone=not keeps_earlier_calls(event))
     if event.decision is Decision.PRESENT:

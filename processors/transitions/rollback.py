@@ -21,9 +21,11 @@ from typing import NamedTuple
 
 from amends.processors.aggregate.opposite_calls import close_opposite_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, NOWHERE, Savepoint, StoredRollback, replace, truncate_text
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.header import CLOSED_PHASES, Savepoint, StoredRollback
 from amends.processors.transitions import acknowledgements
 from amends.processors.transitions.compensation import advance_all_steps, renew_probes
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX, SAVEPOINTS_MAX
 
@@ -58,17 +60,15 @@ def start_rollback(
         reason = truncate_text(f"{reason}; {target.message}")
     made = StoredRollback(header.epoch, at, at_ms, reason[:REASON_MAX], final)
     kept = () if target is None else header.rollbacks  # a full rollback subsumes the earlier ones
+    savepoints = tuple(s for s in header.rollback.savepoints if s.offset <= at)
     changed = replace(
         header,
         phase=Phase.TURNED if final else Phase.RUNNING,
         epoch=header.epoch + 1,
-        rollback_at_ms=at_ms,
-        rollback_reason=reason,
-        stop=None,
         rollbacks=(*kept, made),
-        savepoints=tuple(s for s in header.savepoints if s.offset <= at),
-        failed_calls=(),
-        is_vacant=False,
+        rollback=replace(header.rollback, at_ms=at_ms, reason=reason, savepoints=savepoints),
+        lease=replace(header.lease, stop=None, awaits_agent=False),
+        failures=replace(header.failures, calls=()),
     )
     if not final:  # the agent continues with a full lease
         changed = replace(changed, armed_offset=offset, armed_at_ms=at_ms)
@@ -94,15 +94,15 @@ def take_savepoint(workflow: Workflow, name: str, epoch: int, offset: int, behin
     is_current = header.phase is Phase.RUNNING and epoch == header.epoch
     if not is_current or not name:
         return
-    before = next((s for s in header.savepoints if s.name == truncate_text(name)), None)
+    before = next((s for s in header.rollback.savepoints if s.name == truncate_text(name)), None)
     if before is not None:
         is_duplicate = NOWHERE < behind < before.offset  # the agent had not seen the earlier event acknowledged
         if is_duplicate and _was_called_since(workflow, before.offset):
             return
-    void = bool(workflow.expected() or header.unread)
+    void = bool(workflow.expected() or header.replay.unread)
     made = Savepoint(truncate_text(name), offset, epoch, void)
-    kept = tuple(s for s in header.savepoints if s.name != made.name or (void and not s.void))
-    workflow.put_header(replace(header, savepoints=(*kept, made)[-SAVEPOINTS_MAX:]))
+    kept = tuple(s for s in header.rollback.savepoints if s.name != made.name or (void and not s.void))
+    workflow.update_rollback(savepoints=(*kept, made)[-SAVEPOINTS_MAX:])
 
 
 def _was_called_since(workflow: Workflow, offset: int) -> bool:
@@ -112,12 +112,12 @@ def _was_called_since(workflow: Workflow, offset: int) -> bool:
 def find_rollback_target(workflow: Workflow, name: str) -> RollbackTarget | None:
     """Return where a rollback to the savepoint `name` goes, or None if there is no such savepoint."""
     header = workflow.header
-    meant = next((s for s in reversed(header.savepoints) if s.name == truncate_text(name)), None)
+    meant = next((s for s in reversed(header.rollback.savepoints) if s.name == truncate_text(name)), None)
     if meant is None:
         return None
     if not meant.void:
         return RollbackTarget(meant.offset, f"back to savepoint {meant.name!r}")
-    sound = next((s for s in reversed(header.savepoints) if s.offset < meant.offset and not s.void), None)
+    sound = next((s for s in reversed(header.rollback.savepoints) if s.offset < meant.offset and not s.void), None)
     why = f"savepoint {meant.name!r} was taken while a call was open or unknown, so back to"
     if sound is None:
         return RollbackTarget(header.started_offset, f"{why} the start of the workflow")

@@ -22,7 +22,8 @@ process without `protect`, and a request that a service answers from its own cac
 from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Sharing, replace, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.relatives import Sharing
 from amends.processors.model.step_queries import find_open_incident
 from amends.processors.transitions import child_side, rollback
 from amends.schemas.attributes.children import CALLERS_CONSIDERED, JOINED_BY, VERDICT
@@ -40,10 +41,10 @@ def apply_heartbeat(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms
     header = workflow.header
     if header.parent_link is None or workflow.is_rolled_back:
         return
-    sharing = header.sharing or Sharing()
+    sharing = header.relatives.sharing or Sharing()
     if (caller := event.attributes.get(JOINED_BY)) is not None:
         if caller != header.parent_link.parent_id:
-            workflow.put_header(replace(header, sharing=_with_caller(sharing, caller)))
+            workflow.update_relatives(sharing=_with_caller(sharing, caller))
         return
     verdict = event.attributes.get(VERDICT)
     is_overdue = sharing.verdict == Verdict.OVERDUE and _has_incident(workflow)
@@ -56,12 +57,12 @@ def apply_heartbeat(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms
 
 def holds_request(workflow: Workflow, offset: int, at_ms: int) -> bool:
     """Note the parent's rollback request, and return whether it must wait for a verdict."""
-    sharing = workflow.header.sharing
+    sharing = workflow.header.relatives.sharing
     if sharing is None or workflow.is_rolled_back:
         return False
     if sharing.verdict == Verdict.NOT_ASKED:
         asked = sharing._replace(verdict=Verdict.PENDING.value, asked_at_ms=at_ms)
-        workflow.put_header(replace(workflow.header, sharing=asked))
+        workflow.update_relatives(sharing=asked)
     elif sharing.verdict == Verdict.PENDING and at_ms - sharing.asked_at_ms > VERDICT_WITHIN_MS:
         _decide(workflow, sharing, Verdict.OVERDUE, "no watcher has listed its other callers", offset, at_ms)
     return True
@@ -79,7 +80,7 @@ def _with_caller(sharing: Sharing, caller: str) -> Sharing:
 
 def _decide(workflow: Workflow, sharing: Sharing, verdict: Verdict, reason: str, offset: int, at_ms: int) -> None:
     assert workflow.header.parent_link is not None
-    workflow.put_header(replace(workflow.header, sharing=sharing._replace(verdict=verdict.value)))
+    workflow.update_relatives(sharing=sharing._replace(verdict=verdict.value))
     why = truncate_text(f"rollback requested by its parent {workflow.header.parent_link.parent_id}: {reason}")
     if verdict is Verdict.UNDO:
         rollback.start_rollback(workflow, why, offset, at_ms)

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import (
-    ATTEMPT_OPEN,
-    Step,
-    UndoState,
-)
+from amends.processors.model.state.step import ATTEMPT_OPEN, Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.undo_window import armed_offset
 from amends.processors.steps import call_attempts, undo_attempts
 from amends.processors.steps.reconciliation import last_end_offset
@@ -44,8 +41,8 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
             if event.kind is TimeoutKind.HEARTBEAT and waiting_jobs.may_wait(workflow):
                 waiting_jobs.wait_for_retry(workflow, reason, offset, at_ms)
                 return
-            is_finish_overdue = workflow.header.finishing_since_ms and event.kind is TimeoutKind.DEADLINE
-            if workflow.header.is_vacant or is_finish_overdue:  # its policy is to finish past the pivot
+            is_finish_overdue = workflow.header.failures.finishing_since_ms and event.kind is TimeoutKind.DEADLINE
+            if workflow.header.lease.awaits_agent or is_finish_overdue:  # its policy is to finish past the pivot
                 workflow.with_incident("unfinished", reason, offset, at_ms)
                 return
             by = FailedBy.SILENCE if event.kind is TimeoutKind.HEARTBEAT else FailedBy.DEADLINE
@@ -76,14 +73,14 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
 def _succeed_at_expiry(workflow: Workflow, offset: int, at_ms: int) -> bool:
     """Keep a chat's finished calls when its lease or its pause expires, if it has asked for that. Return whether so."""
     header = workflow.header
-    if header.keeps_finished and header.pause is None and not header.is_vacant:
+    if header.chat.keeps_finished and header.pause is None and not header.lease.awaits_agent:
         interrupted_turns.mark(workflow, UNCONTINUED)
         apply_workflow_event(workflow, interrupted_turns.build_success(workflow), offset, at_ms)
         return True
-    prepared = None if header.pause is None else read_prepared_success(header.if_unanswered)
+    prepared = None if header.pause is None else read_prepared_success(header.lease.if_unanswered)
     if prepared is None or not prepared.at_expiry:
         return False
-    if header.keeps_finished and not prepared.abandoned:  # otherwise a late answer would go on from undone calls
+    if header.chat.keeps_finished and not prepared.abandoned:  # otherwise a late answer would go on from undone calls
         interrupted_turns.mark(workflow, UNCONTINUED)
     template = WorkflowEvent(header.workflow_id, header.epoch, WorkflowStatus.SUCCEEDED)
     apply_workflow_event(workflow, prepared.to_event(template), offset, at_ms)

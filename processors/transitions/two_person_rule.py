@@ -20,7 +20,9 @@ import dataclasses
 from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_of
-from amends.processors.model.state import Header, Step, StoredIncident, UnconfirmedDecision, replace, truncate_text
+from amends.processors.model.state.base import StoredIncident, truncate_text
+from amends.processors.model.state.header import Header, UnconfirmedDecision
+from amends.processors.model.state.step import Step
 from amends.processors.steps.operator_decisions import find_decided_undo
 from amends.processors.transitions import acknowledgements
 from amends.schemas.attributes.decisions import DESTROYED_NOTHING, IN_ADVANCE, KIND
@@ -63,9 +65,9 @@ def confirmed(workflow: Workflow, event: Resolution, offset: int, at_ms: int) ->
     if before is not None and before.decision_digest == pending.decision_digest:
         if is_same_person(before.by, person):
             return None
-        workflow.put_header(replace(header, unconfirmed=_without(header, before)))
+        workflow.update_header(unconfirmed=_without(header, before))
         return dataclasses.replace(event, by=f"{before.by} and {person}", approved_by=None)
-    workflow.put_header(replace(header, unconfirmed=(*_without(header, before), pending)[-UNCONFIRMED_MAX:]))
+    workflow.update_header(unconfirmed=(*_without(header, before), pending)[-UNCONFIRMED_MAX:])
     return None
 
 

@@ -13,7 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Header, Progress, UndoOrder, replace, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.undo_request import Progress, UndoOrder
 from amends.processors.transitions import child_side, compensation
 from amends.schemas.attributes.undo_requests import NEWER_PROGRESS, NEWER_TASK, OLDER_TASKS, UNDO_REQUEST
 from amends.schemas.commands import Phase
@@ -30,36 +32,37 @@ type Notice = tuple[str, Progress | None]
 def note_older_tasks(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep the tasks that an accepted confirmation lists."""
     listed = event.attributes[OLDER_TASKS]
-    order = workflow.header.undo_order or UndoOrder()
+    order = workflow.header.undo_request.order or UndoOrder()
     tasks = OLDER_TASKS_JSON.decode(listed)
     named = OLDER_TASKS_JSON.encode([each._replace(attributes={}) for each in tasks[:NAMED_MAX]])
     if not tasks or named in order.older:  # a second click must not store a long list again
         return
     if NEWER_TASK not in event.attributes:
         order = order._replace(accepted=(*order.accepted, listed))
-    workflow.put_header(replace(workflow.header, undo_order=order._replace(older=(*order.older, named))))
+    workflow.update_undo_request(order=order._replace(older=(*order.older, named)))
 
 
 def note_progress(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Keep how far the next newer task's rollback has come."""
     id = event.attributes[NEWER_TASK]
-    order = workflow.header.undo_order or UndoOrder()
+    order = workflow.header.undo_request.order or UndoOrder()
     progress = max(Progress(int(event.attributes[NEWER_PROGRESS])), order.newer.get(id, Progress.UNDOING))
     order = order._replace(newer={**order.newer, id: progress})
-    workflow.put_header(replace(workflow.header, undo_order=order, fenced_offset=offset))
+    workflow.update_header(fenced_offset=offset)
+    workflow.update_undo_request(order=order)
     if progress == Progress.LEFT:
         withhold(workflow, f"a call of the later turn {id!r} stays in effect", offset, at_ms)
 
 
 def withhold(workflow: Workflow, why: str, offset: int, at_ms: int) -> None:
     """Hand the workflow's undos to an operator, because later work may rely on its calls."""
-    workflow.put_header(replace(workflow.header, withheld_for=truncate_text(why)))
+    workflow.update_undo_request(withheld_for=truncate_text(why))
     compensation.advance_all_steps(workflow, offset, at_ms)
 
 
 def list_notices(workflow: Workflow) -> list[Notice]:
     """Return what the older tasks must have been told by now."""
-    order = workflow.header.undo_order
+    order = workflow.header.undo_request.order
     if order is None:
         return []
     notices: list[Notice] = [(listed, None) for listed in order.accepted]
@@ -74,7 +77,9 @@ def _find_progress(workflow: Workflow, order: UndoOrder) -> Progress:
         return order.awaited
     if header.phase is Phase.TURNED:
         return Progress.STALLED if child_side.waits_for_operator(workflow) else Progress.UNDOING
-    is_undecided = header.withheld_for and not any(step.undo for step in workflow.steps)  # no operator has seen it
+    is_undecided = header.undo_request.withheld_for and not any(
+        step.undo for step in workflow.steps
+    )  # no operator has seen it
     return Progress.LEFT if is_undecided or header.phase is Phase.CLOSED_WITH_LOSS else Progress.UNDONE
 
 
@@ -93,8 +98,8 @@ def build_events(header: Header, notice: Notice, now_ms: int) -> Iterator[Workfl
             0,
             WorkflowStatus.HEARTBEAT,
             writer=Party.PARENT,
-            by=header.undone_by,
-            reason=header.objection,
+            by=header.undo_request.undone_by,
+            reason=header.undo_request.objection,
             workflow_offset=task.workflow_offset,
             timestamp_ms=now_ms,
             attributes=attributes,
@@ -104,7 +109,7 @@ def build_events(header: Header, notice: Notice, now_ms: int) -> Iterator[Workfl
 
 def describe_older_tasks(header: Header) -> Iterator[str]:
     """Yield the lines that tell an operator which tasks wait for this one."""
-    for listed in header.undo_order.older if header.undo_order else ():
+    for listed in header.undo_request.order.older if header.undo_request.order else ():
         tasks = OLDER_TASKS_JSON.decode(listed)
         yield f"The same request then undoes earlier tries or turns ({tasks[0].number} in all), beginning with:"
         yield from (f"- {task.workflow_id}: {task.tools}" for task in tasks)

@@ -10,17 +10,10 @@ from __future__ import annotations
 from amends.processors.aggregate import status_shards
 from amends.processors.aggregate.cut_off_calls import has_returned
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import (
-    ABSENT,
-    ATTEMPT_SUCCEEDED,
-    NO_EFFECT,
-    PRESENT,
-    Header,
-    Step,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import ABSENT, ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions import rollback, undo_order
@@ -63,12 +56,12 @@ _NOTED = {MESSAGE: "message", CONTINUES: "continues", OBJECTION: "objection"}
 def apply_notes(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep what the agent reports for the status record."""
     for name in _NOTED.keys() & event.attributes:
-        workflow.put_header(replace(workflow.header, **{_NOTED[name]: truncate_text(event.attributes[name])}))
+        workflow.update_undo_request(**{_NOTED[name]: truncate_text(event.attributes[name])})
 
 
 def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply an intent, a withdrawal or a confirmation."""
-    if not workflow.header.undo_for_ms:
+    if not workflow.header.undo_request.undo_for_ms:
         return
     status_shards.subscribe(workflow, event)
     kind = event.attributes[UNDO_REQUEST]
@@ -82,25 +75,26 @@ def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: 
     if kind == INTEND:
         checks = CHECKS_JSON.decode(event.attributes[CHECKS])
         intent = Intent(intent.first_offset if intent else offset, offset, at_ms, checks, {})
-    workflow.put_header(replace(workflow.header, intent=intent if kind == INTEND else None, fenced_offset=offset))
+    workflow.update_header(fenced_offset=offset)
+    workflow.update_undo_request(intent=intent if kind == INTEND else None)
 
 
 def apply_finding(workflow: Workflow, answer: Resolution) -> None:
     """Apply the answer to a dry check. It releases a probe's permit, but says nothing about the call."""
     step = workflow.find(answer.step_id or "")
-    intent = workflow.header.intent
+    intent = workflow.header.undo_request.intent
     if step is None:
         return
-    workflow.put(replace(step, probes=step.probes + 1, probes_before=step.probes_before + 1))
+    counts = step.reconciliation
+    workflow.put(step.with_reconciliation(probes=counts.probes + 1, probes_before=counts.probes_before + 1))
     if intent and answer.attributes.get(INTENT_OFFSET) == str(intent.offset) and step.step_id in intent.checks:
         checks = dict(intent.checks)
         del checks[step.step_id]
         finding = answer.attributes[FINDING]
         findings = intent.findings if finding == CLEAR else {**intent.findings, step.step_id: finding}
-        intent = intent._replace(checks=checks, findings=findings)
-        header = workflow.header
-        fenced_offset = header.fenced_offset if checks else header.folded_to  # only the last answer is published
-        workflow.put_header(replace(header, intent=intent, fenced_offset=fenced_offset))
+        workflow.update_undo_request(intent=intent._replace(checks=checks, findings=findings))
+        if not checks:  # only the last answer is published
+            workflow.update_header(fenced_offset=workflow.header.applied_to)
 
 
 def is_being_checked(header: Header) -> bool:
@@ -111,14 +105,14 @@ def is_being_checked(header: Header) -> bool:
 
 def find_intent(header: Header) -> Intent | None:
     """Return the intent that can be confirmed. An agent that goes on with a paused turn thereby withdraws it."""
-    intent = header.intent
+    intent = header.undo_request.intent
     if intent is None or header.phase not in (Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED):
         return None
     return intent if _is_job(header) or (_is_at_rest(header) and header.armed_offset < intent.first_offset) else None
 
 
 def _is_job(header: Header) -> bool:
-    return not header.thread or header.parent_link is not None
+    return not header.chat.thread or header.parent_link is not None
 
 
 def _is_at_rest(header: Header) -> bool:
@@ -130,7 +124,7 @@ def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     header = workflow.header
     offer = build_offer(workflow, is_asked=True)
     # A user may redo a turn, but a late verdict must not bring back a cancelled job or an operator's rollback.
-    is_final = header.is_revoked and not (header.undone_by and header.thread)
+    is_final = header.rollback.is_revoked and not (header.undo_request.undone_by and header.chat.thread)
     if offer is None or offer.entries is None or at_ms >= offer.until_ms or header.parent_link or is_final:
         return
     is_possible = all(each.state is not CallState.FINAL for each in offer.entries)
@@ -153,11 +147,11 @@ def _is_announced(header: Header, confirmation: WorkflowEvent) -> bool:
 
 
 def _accept(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    header = workflow.header
-    objection = truncate_text(event.reason) or header.objection
-    header = replace(header, is_edited=header.is_edited or EDITED in event.attributes)
-    workflow.put_header(replace(header, is_revoked=AGAIN not in event.attributes, objection=objection))
-    accept_staying_calls(workflow, header.undone_by or event.by or "application")
+    request = workflow.header.undo_request
+    objection = truncate_text(event.reason) or request.objection
+    workflow.update_undo_request(objection=objection, is_edited=request.is_edited or EDITED in event.attributes)
+    workflow.update_rollback(is_revoked=AGAIN not in event.attributes)
+    accept_staying_calls(workflow, request.undone_by or event.by or "application")
     if not workflow.is_rolled_back:
         reason = f"undo requested by {event.by}: {event.reason}".removesuffix(": ")
         if NEWER_TASK in event.attributes:
@@ -167,10 +161,10 @@ def _accept(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -
 
 def accept_staying_calls(workflow: Workflow, by: str) -> None:
     """Note who has asked, and that an irreversible call remains without an incident if it is no point of no return."""
-    workflow.put_header(replace(workflow.header, undone_by=truncate_text(by)))
+    workflow.update_undo_request(undone_by=truncate_text(by))
     for step in workflow.steps:
         if step.undo is None and step.effect is Effect.IRREVERSIBLE and not is_pivot(workflow, step):
-            workflow.put(replace(step, loss_accepted_by=workflow.header.undone_by))
+            workflow.put(step.with_decisions(loss_accepted_by=truncate_text(by)))
 
 
 def build_offer(workflow: Workflow, *, is_asked: bool) -> Offer | None:
@@ -182,11 +176,11 @@ def build_offer(workflow: Workflow, *, is_asked: bool) -> Offer | None:
     steps = [workflow.steps[number] for _, number in workflow.order]
     steps = [it for it in steps if it.effect is not NO_EFFECT and it.origin is not Origin.EXISTED]
     steps = [it for it in steps if call_status(it) is not ABSENT]
-    ended_ms = max(header.closed_at_ms, header.rollback_at_ms)
+    ended_ms = max(header.closed_at_ms, header.rollback.at_ms)
     if is_running or header.current_stop is not None:
-        ended_ms = header.armed_at_ms + header.lease_ms
+        ended_ms = header.armed_at_ms + header.lease.duration_ms
     windows = (closes_at_ms(it, workflow.contract_of(it)) for it in steps if it.number not in workflow.marked)
-    undo_for_ms = UNDO_FOR_MAX_MS if header.parent_link else header.undo_for_ms  # that of its root counts
+    undo_for_ms = UNDO_FOR_MAX_MS if header.parent_link else header.undo_request.undo_for_ms  # that of its root counts
     until_ms = min([ended_ms + undo_for_ms, *filter(None, windows)])
     entries = _list_entries(workflow, steps) if len(steps) <= CALLS_MAX else None
     last_offset = max((max(it.first_offset, it.outcome_offset) for it in steps), default=0)
@@ -195,11 +189,11 @@ def build_offer(workflow: Workflow, *, is_asked: bool) -> Offer | None:
         until_ms,
         entries,
         last_offset,
-        header.thread,
-        header.message,
-        header.continues,
+        header.chat.thread,
+        header.undo_request.message,
+        header.undo_request.continues,
         intent,
-        header.is_edited,
+        header.undo_request.is_edited,
         is_running,
     )
 
@@ -210,7 +204,7 @@ def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
     if steps and not workflow.is_rolled_back:
         after = Workflow(workflow.header, workflow.contracts, list(workflow.steps))
         after.reindex()
-        rollback.start_rollback(after, "", after.header.folded_to, after.header.armed_at_ms)
+        rollback.start_rollback(after, "", after.header.applied_to, after.header.armed_at_ms)
         steps = [step for step in steps if step.number in after.outstanding or _is_loss(step)]  # the rest is gone
     return [_build_entry(step, _judge(workflow, after, step)) for step in steps]
 
@@ -218,7 +212,9 @@ def _list_entries(workflow: Workflow, steps: list[Step]) -> list[Entry]:
 def _build_entry(step: Step, state: CallState) -> Entry:
     if step.child is not None:
         return Entry(shorten(step.step_id), state, step.child.workflow_id)
-    is_unfinished = step.is_cut_off and not has_returned(step)  # after Stop, a tool's thread may still run to its end
+    is_unfinished = step.chat.is_cut_off and not has_returned(
+        step
+    )  # after Stop, a tool's thread may still run to its end
     return Entry(shorten(step.step_id), state, is_unconfirmed=is_unfinished or call_status(step) is not PRESENT)
 
 
@@ -231,7 +227,9 @@ def _judge(workflow: Workflow, after: Workflow, step: Step) -> CallState:
         return CallState.STAYS
     if step.number in workflow.marked:
         return CallState.FINAL if _is_loss(step) else CallState.UNDONE
-    has_other_callers = workflow.header.sharing is not None and bool(workflow.header.sharing.callers)
+    has_other_callers = workflow.header.relatives.sharing is not None and bool(
+        workflow.header.relatives.sharing.callers
+    )
     is_final = is_pivot(workflow, step) or step.number in after.abandoned or has_other_callers
     if workflow.header.rules >= RULES_OF_1_0 and contract is not None and contract.probe is None:
         is_final |= lacks_undo_arguments(step)  # a re-send would get the same result

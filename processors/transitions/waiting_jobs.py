@@ -15,10 +15,12 @@ from __future__ import annotations
 
 from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NO_EFFECT, NOWHERE, RUNNING, AgentStop, AttemptState, Step, StopKind, replace
-from amends.processors.model.step_notes import with_notes
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import RUNNING, AgentStop, StopKind
+from amends.processors.model.state.step import NO_EFFECT, AttemptState, Step
 from amends.processors.model.step_queries import is_doubted_refusal
 from amends.processors.transitions.unanswered_calls import with_early_probe
+from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import REMEMBER_FOR, RETRY_WITHIN, UNDONE_ITEMS, UNDONE_TOOLS
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Origin, WorkflowEvent
@@ -30,37 +32,35 @@ from amends.schemas.rules.pauses import PauseKind
 
 def read_options(workflow: Workflow, started: WorkflowEvent) -> None:
     """Store the options of a job's newest try. A deployment may have changed them."""
-    workflow.put_header(
-        replace(
-            workflow.header,
-            retry_within_ms=max(0, int_attribute(started, RETRY_WITHIN)),
-            remember_for_ms=max(0, int_attribute(started, REMEMBER_FOR)),
-            undone_tools=started.attributes.get(UNDONE_TOOLS, workflow.header.undone_tools)[:UNDONE_IDS_LENGTH_MAX],
-            undone_items=started.attributes.get(UNDONE_ITEMS, workflow.header.undone_items)[:UNDONE_IDS_LENGTH_MAX],
-        )
+    workflow.update_job(
+        retry_within_ms=max(0, int_attribute(started, RETRY_WITHIN)),
+        remember_for_ms=max(0, int_attribute(started, REMEMBER_FOR)),
+        undone_tools=started.attributes.get(UNDONE_TOOLS, workflow.header.job.undone_tools)[:UNDONE_IDS_LENGTH_MAX],
+        undone_items=started.attributes.get(UNDONE_ITEMS, workflow.header.job.undone_items)[:UNDONE_IDS_LENGTH_MAX],
     )
 
 
 def is_waiting(workflow: Workflow) -> bool:
     """Whether the run is paused until its job's retry."""
-    return workflow.header.pause is not None and workflow.header.pause_kind == PauseKind.RETRY
+    return workflow.header.pause is not None and workflow.header.lease.pause_kind == PauseKind.RETRY
 
 
 def may_wait(workflow: Workflow) -> bool:
     """Whether the run would wait for a retry if its try stopped now."""
     header = workflow.header
-    if not header.retry_within_ms or header.phase is not RUNNING or header.pause is not None:
+    if not header.job.retry_within_ms or header.phase is not RUNNING or header.pause is not None:
         return False
-    return not header.is_vacant and all(step.child is None or step.queued_by for step in workflow.steps)
+    return not header.lease.awaits_agent and all(step.child is None or step.job.queued_by for step in workflow.steps)
 
 
 def wait_for_retry(workflow: Workflow, cause: str, offset: int, at_ms: int) -> None:
     """Pause the run, and probe the calls that its retry could not send again."""
     stop = AgentStop(StopKind.PAUSE, f"waiting for a retry after {cause}").truncated()
-    header = replace(workflow.header.with_stop(stop), pause_kind=PauseKind.RETRY.value)
-    workflow.put_header(replace(header, lease_ms=header.retry_within_ms, armed_offset=offset, armed_at_ms=at_ms))
+    workflow.put_header(workflow.header.with_stop(stop))
+    workflow.update_header(armed_offset=offset, armed_at_ms=at_ms)
+    workflow.update_lease(pause_kind=PauseKind.RETRY.value, duration_ms=workflow.header.job.retry_within_ms)
     for step in _list_unrepeatable(workflow):
-        workflow.put(with_notes(step, outcome_wanted=True))
+        workflow.put(step.with_inquiry(outcome_wanted=True))
 
 
 def probe_open_calls(workflow: Workflow) -> None:
@@ -86,7 +86,9 @@ def adopt_findings(workflow: Workflow) -> None:
     """At a takeover, count a refused call as made if its probe has found it. The new try gets that result."""
     for step in workflow.steps:
         if step.present and is_doubted_refusal(step) and not later_equal_calls(workflow, step):
-            workflow.put(replace(step, is_doubted=False, origin=Origin.OWN))
+            workflow.put(
+                replace(step, origin=Origin.OWN, reconciliation=replace(step.reconciliation, is_doubted=False))
+            )
 
 
 def keep_earlier_calls(workflow: Workflow) -> None:
@@ -96,21 +98,21 @@ def keep_earlier_calls(workflow: Workflow) -> None:
     But the last try relies on a call whose equal it has withheld, as when a replaced worker has just sent that call.
     If it has already read of such a call, it withholds its own without any event.
     """
-    instance = workflow.header.instance
+    instance = workflow.header.lease.instance
     withheld = {step.call_digest for step in workflow.steps if step.call_digest and _is_unsent(step, instance)}
     for step in workflow.steps:
         is_awaited = any(each.accepted or is_attempt_of(each.name, instance) for each in step.attempts)
         is_awaited = is_awaited or (_is_sent_since_takeover(workflow, step) and _is_unrepeatable(workflow, step))
-        had_no_answer = step.handled or step.outcome_offset == NOWHERE
+        had_no_answer = step.handling.handled or step.outcome_offset == NOWHERE
         if had_no_answer and not is_awaited and step.child is None and step.call_digest not in withheld:
-            workflow.put(replace(step, handled=True, optional=True))
+            workflow.put(step.with_handling(handled=True, optional=True))
 
 
 def _is_sent_since_takeover(workflow: Workflow, step: Step) -> bool:
     header = workflow.header
-    if not (header.finishes_calls and header.resumptions):
+    if not (header.finishes_calls and header.lease.resumptions):
         return False
-    _, resumed_at_ms = header.resumptions[-1]
+    _, resumed_at_ms = header.lease.resumptions[-1]
     return any(attempt.armed_at_ms >= resumed_at_ms for attempt in step.attempts)
 
 

@@ -21,18 +21,9 @@ from amends.processors.aggregate import abandoned_steps, caught_errors, own_tabl
 from amends.processors.aggregate.safeguards import later_writes, relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
-from amends.processors.model.state import (
-    CLOSED_PHASES,
-    DEFAULT_WORKFLOW_LEASE_MS,
-    NOWHERE,
-    AgentStop,
-    Header,
-    ParentLink,
-    Sharing,
-    StopKind,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.header import CLOSED_PHASES, DEFAULT_WORKFLOW_LEASE_MS, AgentStop, Header, StopKind
+from amends.processors.model.state.relatives import ParentLink, Sharing
 from amends.processors.transitions import (
     child_side,
     completion,
@@ -49,6 +40,7 @@ from amends.processors.transitions import (
 )
 from amends.processors.transitions.compensation import put, renew_probes, review_deleting_undos, review_relative_calls
 from amends.processors.transitions.failure_detection import Action, Signal
+from amends.schemas._record import replace
 from amends.schemas.attributes.calls import DOUBLED, RESOLVE, UNDO_ABANDONED
 from amends.schemas.attributes.chats import (
     BOOKMARK,
@@ -107,13 +99,14 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
     """Apply a STARTED, which begins the workflow or asks to resume it."""
     header = workflow.header
     if header.phase is not Phase.NONE:  # the workflow exists; the status record tells the agent whether it resumed it
-        workflow.put_header(replace(header, asked_offset=offset))
+        workflow.update_header(asked_offset=offset)
         status_shards.invite(workflow, event)
         if header.phase in CLOSED_PHASES and not header.superseded and not child_side.may_begin(event):
             # keep it in memory for the returning parent
-            workflow.put_header(replace(workflow.header, closed_at_ms=at_ms))
+            workflow.update_header(closed_at_ms=at_ms)
         if header.armed_offset == offset:
-            workflow.put_header(replace(workflow.header, if_unanswered="", interruption=""))
+            workflow.update_lease(if_unanswered="")
+            workflow.update_chat(interruption="")
             _note_resumption(workflow, event, at_ms)
             status_shards.subscribe(workflow, event)
             failure_policy.take_over(workflow, truncate_text(event.instance), at_ms)
@@ -122,48 +115,53 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
                 waiting_jobs.read_options(workflow, event)
                 waiting_jobs.adopt_findings(workflow)
                 if read_rules(event.attributes) >= RULES_OF_1_0:  # an agent of 0.9.0 may have begun this job
-                    workflow.put_header(replace(workflow.header, keeps_answer=True))
+                    workflow.update_header(keeps_answer=True)
         elif RETRY_WITHIN in event.attributes and waiting_jobs.is_waiting(workflow):
-            workflow.put_header(replace(workflow.header, armed_at_ms=at_ms))  # a retry has come, even if it must wait
+            workflow.update_header(armed_at_ms=at_ms)  # a retry has come, even if it must wait
         if RETRY_WITHIN in event.attributes and header.finishes_calls:
             is_owner_silent = header.armed_offset < header.asked_offset or waiting_jobs.is_waiting(workflow)
             if is_owner_silent:
                 waiting_jobs.probe_open_calls(workflow)
         child_side.resumed(workflow, event)
         return
-    workflow.put_header(
-        replace(
-            header,
-            folded_to=offset,
-            started_offset=offset,
-            started_at_ms=at_ms,
-            phase=Phase.RUNNING,
-            agent_id=truncate_text(event.agent_id),
-            tenant=truncate_text(event.attributes[TENANT]) if TENANT in event.attributes else "",
+    workflow.update_header(
+        applied_to=offset,
+        started_offset=offset,
+        started_at_ms=at_ms,
+        phase=Phase.RUNNING,
+        agent_id=truncate_text(event.agent_id),
+        tenant=truncate_text(event.attributes[TENANT]) if TENANT in event.attributes else "",
+        scope=truncate_text(event.attributes.get(SCOPE, "")),
+        deadline_ms=event.deadline_ms,
+        armed_offset=offset,
+        armed_at_ms=at_ms,
+        asked_offset=offset,
+        traceparent=event.traceparent,
+        observe=event.attributes.get(MODE) == "observe",
+        policy=policy_text_to_store(event.policy),
+        parent_link=child_side.parent_link_from(event),
+        shards=status_shards.first_subscription(event),
+        keeps_answer=KEEPS_ANSWER in event.attributes,
+        rules=min(read_rules(event.attributes), CURRENT_RULES),
+        lease=replace(
+            header.lease,
             instance=truncate_text(event.instance),
-            scope=truncate_text(event.attributes.get(SCOPE, "")),
-            lease_ms=event.lease_ms or DEFAULT_WORKFLOW_LEASE_MS,
-            deadline_ms=event.deadline_ms,
-            armed_offset=offset,
-            armed_at_ms=at_ms,
-            asked_offset=offset,
-            traceparent=event.traceparent,
-            observe=event.attributes.get(MODE) == "observe",
-            policy=policy_text_to_store(event.policy),
-            parent_link=child_side.parent_link_from(event),
-            destroyed_by=truncate_text(event.destroyed_by),
-            sharing=Sharing() if SHARED in event.attributes and child_side.parent_link_from(event) else None,
-            shards=status_shards.first_subscription(event),
-            undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX] if UNDONE_IDS in event.attributes else "",
-            thread=find_thread(event) if UNDO_ABANDONED in event.attributes else "",
-            keeps_answer=KEEPS_ANSWER in event.attributes,
-            keeps_finished=KEEPS_FINISHED in event.attributes,
-            rules=min(read_rules(event.attributes), CURRENT_RULES),
-        )
+            duration_ms=event.lease_ms or DEFAULT_WORKFLOW_LEASE_MS,
+        ),
     )
+    if event.destroyed_by:
+        workflow.update_relatives(destroyed_by=truncate_text(event.destroyed_by))
+    if SHARED in event.attributes and workflow.header.parent_link:
+        workflow.update_relatives(sharing=Sharing())
+    if UNDONE_IDS in event.attributes:
+        workflow.update_job(undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX])
+    if UNDO_ABANDONED in event.attributes:
+        workflow.update_chat(thread=find_thread(event))
+    if KEEPS_FINISHED in event.attributes:
+        workflow.update_chat(keeps_finished=True)
     if UNDO_FOR in event.attributes:
         undo_for_ms = min(max(0, int_attribute(event, UNDO_FOR)), UNDO_FOR_MAX_MS)
-        workflow.put_header(replace(workflow.header, undo_for_ms=undo_for_ms))
+        workflow.update_undo_request(undo_for_ms=undo_for_ms)
         undo_requests.apply_notes(workflow, event)
     if event.attributes.get(ON_EXISTING) == RETRY or REMEMBER_FOR in event.attributes:
         waiting_jobs.read_options(workflow, event)
@@ -177,9 +175,10 @@ def is_free_for(header: Header, started: WorkflowEvent, at_ms: int) -> bool:
         return True
     if SILENT_SINCE in started.attributes:
         return header.armed_offset < int_attribute(started, SILENT_SINCE)
+    lease = header.lease
     if header.pause is not None:
-        return started.attributes.get(PAUSED_BY) == header.instance
-    return header.stop is not None or header.is_vacant or (at_ms - header.armed_at_ms) * 2 >= header.lease_ms
+        return started.attributes.get(PAUSED_BY) == lease.instance
+    return lease.stop is not None or lease.awaits_agent or (at_ms - header.armed_at_ms) * 2 >= lease.duration_ms
 
 
 def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> None:
@@ -187,34 +186,35 @@ def _note_resumption(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> No
     header = workflow.header
     agent_id = truncate_text(event.agent_id)
     if agent_id != header.agent_id or failure_detection.is_from_other_scope(header, event):
-        others = (each for each in header.resumptions if each[0] != agent_id)
-        workflow.put_header(replace(header, resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:]))
+        others = (each for each in header.lease.resumptions if each[0] != agent_id)
+        workflow.update_lease(resumptions=(*others, (agent_id, at_ms))[-RESUMPTIONS_MAX:])
 
 
 def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
     """Keep the error or pause in the owner's last heartbeat for when its lease expires. Drop it if an agent goes on."""
     header = workflow.header
     paused = event.attributes.get(PAUSED)
-    if event.error is None and paused is None and header.stop is None:
+    if event.error is None and paused is None and header.lease.stop is None:
         return
-    if header.phase is not Phase.RUNNING or header.is_vacant or failure_detection.is_from_other_scope(header, event):
+    has_owner = header.phase is Phase.RUNNING and not header.lease.awaits_agent
+    if not has_owner or failure_detection.is_from_other_scope(header, event):
         return
     stop = None
     if paused is not None:
         stop = AgentStop(StopKind.PAUSE, paused).truncated()
-        header = replace(header, fenced_offset=header.folded_to)  # the agent awaits a status
-        header = replace(header, pause_kind=truncate_text(event.attributes.get(PAUSE_KIND, "")))
+        workflow.update_header(fenced_offset=header.applied_to)  # the agent awaits a status
+        workflow.update_lease(pause_kind=truncate_text(event.attributes.get(PAUSE_KIND, "")))
     elif event.error is not None:
         error = event.error.type + (f" ({event.error.message})" if event.error.message else "")
         stop = AgentStop(StopKind.INTERRUPTION, error).truncated()
-    workflow.put_header(header.with_stop(stop))
+    workflow.put_header(workflow.header.with_stop(stop))
     if stop is not None and waiting_jobs.may_wait(workflow):
         waiting_jobs.wait_for_retry(workflow, stop.detail, header.armed_offset, header.armed_at_ms)
 
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply any WorkflowEvent other than STARTED."""
-    if NEWER_TASK in event.attributes and workflow.header.undo_for_ms:
+    if NEWER_TASK in event.attributes and workflow.header.undo_request.undo_for_ms:
         undo_order.note_progress(workflow, event, offset, at_ms)
     if UNDO_REQUEST in event.attributes:
         undo_requests.apply_request(workflow, event, offset, at_ms)
@@ -223,14 +223,16 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         _apply_refusal(workflow, event, offset, at_ms)
         return
     if event.status is WorkflowStatus.HEARTBEAT and event.lease_ms and workflow.header.armed_offset == offset:
-        at_least_ms = workflow.header.lease_ms if failure_detection.is_from_other_scope(workflow.header, event) else 0
-        workflow.put_header(replace(workflow.header, lease_ms=max(event.lease_ms, at_least_ms)))
+        at_least_ms = (
+            workflow.header.lease.duration_ms if failure_detection.is_from_other_scope(workflow.header, event) else 0
+        )
+        workflow.update_lease(duration_ms=max(event.lease_ms, at_least_ms))
     if event.status is WorkflowStatus.HEARTBEAT and workflow.header.armed_offset == offset:
         _note_interruption(workflow, event)
         if IF_UNANSWERED in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
-            workflow.put_header(replace(workflow.header, if_unanswered=event.attributes[IF_UNANSWERED]))
+            workflow.update_lease(if_unanswered=event.attributes[IF_UNANSWERED])
         if BOOKMARK in event.attributes:
-            workflow.put_header(replace(workflow.header, bookmark=truncate_text(event.attributes[BOOKMARK])))
+            workflow.update_chat(bookmark=truncate_text(event.attributes[BOOKMARK]))
         if event.attributes:
             undo_requests.apply_notes(workflow, event)
         if REPLIES_WITHIN in event.attributes:
@@ -240,15 +242,15 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         if INTERRUPTION in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
             interrupted_turns.mark(workflow, event.attributes[INTERRUPTION])
         if KEEPS_ANSWER in event.attributes and workflow.header.phase is Phase.FINISHING:
-            workflow.put_header(replace(workflow.header, keeps_answer=True))
+            workflow.update_header(keeps_answer=True)
         if CHOICE in event.attributes:
-            workflow.put_header(replace(workflow.header, has_choices=True))
+            workflow.update_job(has_choices=True)
         if OWN_TABLE in event.attributes:
             own_tables.note(workflow, event)
         if COMMITTED in event.attributes:
             own_tables.report_late_commit(workflow, event.attributes[COMMITTED], offset, at_ms)
         if UNSURE_CHILD in event.attributes:
-            workflow.put_header(replace(workflow.header, unsure_child=truncate_text(event.attributes[UNSURE_CHILD])))
+            workflow.update_chat(unsure_child=truncate_text(event.attributes[UNSURE_CHILD]))
         if LATER_WRITE in event.attributes:
             write = LATER_WRITE_JSON.decode(event.attributes[LATER_WRITE])
             if (step := workflow.find(write.step_id)) is not None:
@@ -290,20 +292,20 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
         if shared_children.holds_request(workflow, offset, at_ms):
             return
     if event.writer is Party.PERSON and EARLIER_WRITERS in event.attributes:
-        workflow.put_header(replace(workflow.header, has_earlier_writers=True))
+        workflow.update_rollback(has_earlier_writers=True)
     if (
         event.status is WorkflowStatus.ROLLBACK_REQUESTED
         and event.writer is not AGENT
         and CHILD_SKIPS in event.attributes
     ):
         skips = event.attributes[CHILD_SKIPS]
-        workflow.put_header(replace(workflow.header, child_skips=skips * (len(skips) <= CHILD_SKIPS_CHARACTERS_MAX)))
+        workflow.update_relatives(child_skips=skips * (len(skips) <= CHILD_SKIPS_CHARACTERS_MAX))
     found = failure_detection.classify_event(workflow.header, event)
     if found is None:
         if event.status is WorkflowStatus.FAILED and failure_detection.is_from_other_scope(workflow.header, event):
-            workflow.put_header(replace(workflow.header, has_ignored_failure=workflow.header.rules >= RULES_OF_1_0))
+            workflow.update_lease(has_ignored_failure=workflow.header.rules >= RULES_OF_1_0)
         if _waits_for_its_plan(event):
-            workflow.put_header(replace(workflow.header, fenced_offset=offset))
+            workflow.update_header(fenced_offset=offset)
         return
     signal, reason = found
     if event.status is WorkflowStatus.SUCCEEDED and workflow.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
@@ -318,19 +320,21 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
                 is_operators_choice = event.writer is Party.PERSON and not failure_policy.has_failed(workflow)
                 _roll_back(workflow, signal, reason, event.savepoint, offset, at_ms)
                 if is_operators_choice and workflow.is_rolled_back:
-                    workflow.put_header(replace(workflow.header, is_revoked=True))
+                    workflow.update_rollback(is_revoked=True)
         case Action.FINISH:
             renew_probes(workflow)
-            if workflow.header.if_unanswered:
+            if workflow.header.lease.if_unanswered:
                 workflow.put_header(workflow.header.with_stop(None))
             result_offset = locate_result(event, offset) if RESULT in event.attributes else NOWHERE
-            workflow.put_header(replace(workflow.header, phase=Phase.FINISHING, result_offset=result_offset))
+            workflow.update_header(phase=Phase.FINISHING)
+            if result_offset != workflow.header.job.result_offset:
+                workflow.update_job(result_offset=result_offset)
             unanswered_calls.abandon(workflow, event, offset, at_ms)
-            if workflow.header.resumptions:
+            if workflow.header.lease.resumptions:
                 replaced_agents.claim(workflow, event)
             if DOUBLED in event.attributes:
                 completion.note_doubled(workflow, event)
-            if workflow.header.retry_within_ms:
+            if workflow.header.job.retry_within_ms:
                 waiting_jobs.keep_earlier_calls(workflow)
             if UNANSWERED in event.attributes and not workflow.header.observe:
                 caught_errors.note_unanswered(workflow, steps_in(event.attributes, UNANSWERED))
@@ -343,7 +347,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
 def _apply_refusal(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """End a workflow that a block has refused, whatever its policy. It has steps only if its writer did not wait."""
     reason = "" if workflow.steps else truncate_text(event.reason)
-    workflow.put_header(replace(workflow.header, refusal=reason))
+    workflow.update_rollback(refusal=reason)
     if reason and workflow.header.phase is Phase.RUNNING:
         rollback.start_rollback(workflow, reason, offset, at_ms)
 
@@ -387,9 +391,9 @@ def roll_back_requested_child(workflow: Workflow, asked: Header, offset: int, at
         return  # the id belongs to an earlier child
     known = {ask.announced for ask in parent_link.asks}  # a duplicate STARTED adds nothing
     asks = tuple(sorted((*parent_link.asks, *(ask for ask in asked.parent_link.asks if ask.announced not in known))))
-    workflow.put_header(replace(workflow.header, parent_link=parent_link._replace(asks=asks)))
-    relative_undos.hear(workflow, map(relative_undos.as_record, asked.relative_calls), offset)
-    rollback.start_rollback(workflow, asked.rollback_reason, offset, at_ms)
+    workflow.update_header(parent_link=parent_link._replace(asks=asks))
+    relative_undos.hear(workflow, map(relative_undos.as_record, asked.relatives.calls), offset)
+    rollback.start_rollback(workflow, asked.rollback.reason, offset, at_ms)
     completion.close(workflow, offset, at_ms)
 
 
@@ -415,4 +419,4 @@ def roll_back_late_child(
 def restore_parent_link(workflow: Workflow, parent_link: ParentLink | None) -> None:
     """Restore the previous parent link, so that the last STARTED's announcement does not refer to this child."""
     if workflow.header.parent_link != parent_link:
-        workflow.put_header(replace(workflow.header, parent_link=parent_link))
+        workflow.update_header(parent_link=parent_link)

@@ -5,24 +5,17 @@ from tests.support.older_rows import encode_older_step
 
 from amends.console.rewind import storage
 from amends.console.store.audit import older_entries
-from amends.processors.model.state import (
-    BLANK_STEP,
-    UNDO_DEAD,
-    UNDONE,
-    AgentStop,
-    ClosedBy,
-    StopKind,
-    StoredIncident,
-    Undo,
-    UndoState,
-    replace,
-)
+from amends.processors.model.state.base import StoredIncident
+from amends.processors.model.state.header import AgentStop, StopKind
+from amends.processors.model.state.step import BLANK_STEP
+from amends.processors.model.state.undo import UNDO_DEAD, UNDONE, ClosedBy, Undo, UndoDecision, UndoFailures, UndoState
 from amends.processors.output import summaries
 from amends.processors.store import older_layouts
 from amends.processors.store.changelog import decode_step
 from amends.producers.model.effects import StatusView
 from amends.producers.model.rollback_report import ACCEPTED_LOSS, build_rollback_report, build_workflow_story
 from amends.schemas import later_updates
+from amends.schemas._record import replace
 from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
 from amends.schemas.contract import HAS_SECRETS
 from amends.schemas.rules.pauses import is_kept_open
@@ -48,7 +41,7 @@ IN_OLDER_EVENTS = [
 ]
 IN_OLDER_PROCESSOR_STATE = [
     (older_layouts._SHARD_AGENT, "(status shard)"),
-    (older_layouts._NOTE_PREFIXES["resend_refusal"], ". The re-send was refused: "),
+    (older_layouts._NOTE_PREFIXES["inquiry.resend_refusal"], ". The re-send was refused: "),
     (older_layouts._STOP_PREFIXES[StopKind.PAUSE], "paused: "),
     (older_layouts._STOP_PREFIXES[StopKind.INTERRUPTION], "the agent was interrupted by "),
     (older_layouts._NO_EFFECT, "it did not happen"),
@@ -104,15 +97,15 @@ def test_the_fate_of_a_step_decides_only_without_the_attribute(attributes, expec
     [("decided by ann", ClosedBy.OPERATOR), ("undone with t (step s)", ClosedBy.COVER), ("refunded", None)],
 )
 def test_older_state_says_in_its_evidence_what_closed_an_undo(evidence, closed_by):
-    step = replace(BLANK_STEP, undo=Undo(UNDONE, pending_by="ann", evidence=evidence))
+    step = replace(BLANK_STEP, undo=Undo(UNDONE, evidence=evidence, decision=UndoDecision(pending_by="ann")))
     assert decode_step(encode_older_step(step)).undo.closed_by is closed_by
 
 
 @pytest.mark.parametrize(("reason", "is_held_back"), [("why", True), ("rejected permanently: why", False)])
 def test_older_state_says_in_its_incident_that_an_undo_was_held_back(reason, is_held_back):
     incident = StoredIncident("undo_failed", 1, reason, 0, 0)
-    step = replace(BLANK_STEP, undo=Undo(UNDO_DEAD, last_error="why"), incidents=(incident,))
-    assert decode_step(encode_older_step(step)).undo.is_held_back is is_held_back
+    step = replace(BLANK_STEP, undo=Undo(UNDO_DEAD, failures=UndoFailures(last_error="why")), incidents=(incident,))
+    assert decode_step(encode_older_step(step)).undo.failures.is_held_back is is_held_back
 
 
 def test_a_report_of_two_rollbacks_takes_each_steps_result_from_its_own_status():

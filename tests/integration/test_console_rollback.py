@@ -47,8 +47,8 @@ def test_a_successful_workflow_is_undone_on_an_operators_request(processor: Manu
     assert phase(processor) == "TURNED"
     found = processor.partition.workflow("order-1")
     assert found is not None
-    assert "ann" in found.header.rollback_reason
-    assert "a bad prompt" in found.header.rollback_reason
+    assert "ann" in found.header.rollback.reason
+    assert "a bad prompt" in found.header.rollback.reason
     assert [s.step_id for s in found.steps if s.undo is not None] == [STEP]
 
 

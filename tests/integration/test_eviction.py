@@ -21,7 +21,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.local.servers.kafka import KafkaServer
 from amends.processors.engines.transactional.engine import TransactionalEngine
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import Header
+from amends.processors.model.state.header import Header, ReplayHints
 from amends.processors.service.startup_checks import RefoldLosesError, check_start
 from amends.processors.settings import ProcessorSettings
 from amends.processors.state_machine.partition import Partition
@@ -125,7 +125,7 @@ def test_a_refold_that_would_lose_an_open_workflow_is_refused(
 ) -> None:
     for _ in range(3):
         publisher.publish_sync(settings.topics.ledger, key=b"w", value=b"-")
-    header = Header("w", 0, phase=Phase.RUNNING, carried_to=carried_to)
+    header = Header("w", 0, phase=Phase.RUNNING, replay=ReplayHints(snapshot_to=carried_to))
     changelog = settings.topics.changelog()
     publisher.publish_sync(changelog, key=records.header_key(b"w", 0), value=records.encode_header(header))
     closed = records.encode_header(Header("closed", 0, phase=Phase.SUCCEEDED))

@@ -13,7 +13,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.event_samples import CONTRACTS, START, Sample, ledger_of, partition
 
-from amends.processors.model.state import CallStatus, UndoState
+from amends.processors.model.state.step import CallStatus
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.contract import Contract

@@ -7,7 +7,8 @@ from tests.properties.replay import decided, poll_output, replay, restored, stat
 from tests.support.event_samples import Appended, Sample, ledger_of, partition, returning_stories
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import NOWHERE, Attempt, AttemptState
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import Attempt, AttemptState
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.commands import Phase, UndoCommand
 

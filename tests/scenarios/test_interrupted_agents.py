@@ -39,7 +39,7 @@ def test_the_work_is_undone_with_a_warning_and_the_true_reason(pipeline, caplog,
     assert "will be undone" in caplog.text
     pipeline.work(90)
     assert not SEATS
-    reason = pipeline.partition.workflow("w").header.rollback_reason
+    reason = pipeline.partition.workflow("w").header.rollback.reason
     assert type(error).__name__ in reason
     assert "silent" not in reason
 

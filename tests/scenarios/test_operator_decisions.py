@@ -281,9 +281,11 @@ def test_a_renewed_budget_of_probes_outlasts_a_restart_and_ends_with_a_new_send(
     pipeline.add(ROLLBACK)
     held = pipeline.partition.workflow("w")
     assert held is not None
-    assert decode_step(encode_step(held.steps[0])).probes_before == held.steps[0].probes > 0
+    assert (
+        decode_step(encode_step(held.steps[0])).reconciliation.probes_before == held.steps[0].reconciliation.probes > 0
+    )
     pipeline.work(60)
-    assert (shop.charges > 1, held.steps[0].probes_before) == (True, 0)
+    assert (shop.charges > 1, held.steps[0].reconciliation.probes_before) == (True, 0)
 
 
 def test_a_call_cannot_be_marked_undone_while_it_is_being_resent(pipeline: MemoryPipeline) -> None:

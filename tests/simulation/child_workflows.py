@@ -11,7 +11,9 @@ from tests.simulation.ledger_history import Case
 from tests.simulation.violation import Violation
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step, StoredRollback, UndoState
+from amends.processors.model.state.header import StoredRollback
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.transitions.parent_side import step_id_of
 
 
@@ -58,8 +60,8 @@ def _parent_links(case: Case, cases: Sequence[Case], partition_of: Callable[[str
 
 def _rolls_back_child(case: Case, rollback: StoredRollback, link: ParentLink) -> bool:
     """Whether a rollback includes the child. A queued job goes with the call that has queued it."""
-    if link.record.queued_by:
-        return case.is_in_rollback(rollback, link.record.queued_by)
+    if link.record.job.queued_by:
+        return case.is_in_rollback(rollback, link.record.job.queued_by)
     return link.offset > rollback.offset and (rollback.final or link.record.epoch <= rollback.epoch)
 
 

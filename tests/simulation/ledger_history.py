@@ -17,7 +17,10 @@ from tests.simulation.decoding import decoded
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import NOWHERE, CallStatus, Header, StoredRollback, UndoState
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import Header, StoredRollback
+from amends.processors.model.state.step import CallStatus
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.calls import ABANDONED
@@ -201,7 +204,7 @@ class Case:
         for slot in slots.of(record.key or b""):
             if slot.parked is None:
                 workflow = slots.hot(slot)
-                if workflow.header.folded_to == record.offset and workflow.header.started_offset != NOWHERE:
+                if workflow.header.applied_to == record.offset and workflow.header.started_offset != NOWHERE:
                     self._record_state(workflow, event, record.offset)
                     if workflow.header.started_offset in self.policies:
                         seen = Seen(record.offset, record.appended_at_ms, event, workflow.header)
@@ -306,16 +309,16 @@ class Case:
         if header.started_offset == offset:
             self.begun.add(offset)
         is_send = isinstance(event, StepEvent) and self.attempted.get(event.attempt) == (event.step_id, offset)
-        if is_send and event.writer is Party.AGENT and not event.attempt.startswith(f"{header.instance}/"):
+        if is_send and event.writer is Party.AGENT and not event.attempt.startswith(f"{header.lease.instance}/"):
             self.sent_when_replaced.add(event.attempt)
         was_running = self._phases.get(header.started_offset) is Phase.RUNNING
         self._phases[header.started_offset] = header.phase
         if was_running and header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
             for step_id in steps_in(event.attributes, ABANDONED):
                 self.abandoned.setdefault(step_id, offset)
-            if header.retry_within_ms:
+            if header.job.retry_within_ms:
                 self.caught.update(steps_in(event.attributes, UNANSWERED))
-            if header.keeps_finished and isinstance(event, Timeout):  # its agent is gone, and has named none
+            if header.chat.keeps_finished and isinstance(event, Timeout):  # its agent is gone, and has named none
                 for step in workflow.steps:
                     if not (self.present[step.step_id] or self.is_rolled_back(workflow, step.step_id)):
                         self.abandoned.setdefault(step.step_id, offset)
@@ -327,7 +330,7 @@ class Case:
                 message = f"a {event.status if isinstance(event, WorkflowEvent) else event.kind} of epoch {event.epoch}"
                 self.stale[header.started_offset].append(f"{message} ended epoch {header.epoch - 1}")
             is_parents = isinstance(event, WorkflowEvent) and event.writer is Party.PARENT
-            is_not_started = header.parent_link is not None and header.parent_link.unborn
+            is_not_started = header.parent_link is not None and header.parent_link.is_placeholder
             if event.attributes.get(UNDO_REQUEST) == CONFIRM:  # `undo_requests.py` checks that it was allowed
                 self.confirmed.append(Seen(offset, self._ledger[offset].appended_at_ms, event, header))
                 self.asked.add(header.workflow_id)
@@ -375,7 +378,7 @@ class Case:
     def is_undone_alone(self, workflow: Workflow, step_id: str) -> bool:
         """Whether the state machine chose to undo an abandoned step. `invariants.py` checks that choice."""
         step = workflow.find(step_id)
-        return step_id in self.abandoned and step is not None and step.notes.undone_alone
+        return step_id in self.abandoned and step is not None and step.abandonment.undone_alone
 
     def was_marked(self, run_offset: int, step_id: str, offset: int) -> bool:
         """Whether, before `offset`, a step was marked for compensation by a rollback or by being abandoned."""

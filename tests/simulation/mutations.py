@@ -28,7 +28,9 @@ from amends.processors.engines.in_memory import engine
 from amends.processors.engines.in_memory.engine import MemoryBroker
 from amends.processors.model import policy
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import NOWHERE, UNDO_DUE, AttemptState, Danger, UndoState
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import AttemptState
+from amends.processors.model.state.undo import UNDO_DUE, Danger, UndoState
 from amends.processors.output import summaries
 from amends.processors.planning import batches, compensation_plan
 from amends.processors.runtime.owned_partition import OwnedPartition
@@ -307,8 +309,8 @@ def savepoints_are_never_void(patch: pytest.MonkeyPatch) -> None:
 
     def take(workflow: Any, *rest: Any) -> None:
         real(workflow, *rest)
-        sound = tuple(savepoint._replace(void=False) for savepoint in workflow.header.savepoints)
-        workflow.put_header(replace(workflow.header, savepoints=sound))
+        sound = tuple(savepoint._replace(void=False) for savepoint in workflow.header.rollback.savepoints)
+        workflow.put_header(replace(workflow.header, rollback=replace(workflow.header.rollback, savepoints=sound)))
 
     patch.setattr(rollback, "take_savepoint", take)
 
@@ -402,7 +404,7 @@ def decisions_name_no_version(patch: pytest.MonkeyPatch) -> None:
 def restored_state_loses_its_offset(patch: pytest.MonkeyPatch) -> None:
     """Drop the last applied offset from a restored workflow."""
     real = changelog.decode_header
-    patch.setattr(changelog, "decode_header", lambda data: replace(real(data), folded_to=NOWHERE))
+    patch.setattr(changelog, "decode_header", lambda data: replace(real(data), applied_to=NOWHERE))
 
 
 # --- child workflows --------------------------------------------------------------------------------------------------
@@ -608,7 +610,7 @@ def cut_off_calls_are_closed_without_an_undo(patch: pytest.MonkeyPatch) -> None:
     def advance(workflow: Any, number: int, offset: int, at_ms: int) -> None:
         real(workflow, number, offset, at_ms)
         step = workflow.steps[number]
-        if workflow.header.interruption and step.undo is not None and step.undo.state is UndoState.DUE:
+        if workflow.header.chat.interruption and step.undo is not None and step.undo.state is UndoState.DUE:
             workflow.put(agent_undo.close_step(step, agent_undo.UndoneSpan(offset + 1, offset + 1), "", at_ms))
 
     patch.setattr(compensation, "advance_step", advance)
@@ -676,7 +678,7 @@ def one_undo_takes_every_trial(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(limits.Limiter, "begin_trial", begin_trial)
     patch.setattr(limits.WaitQueue, "choose_trial", lambda queue: next(iter(queue)))
     patch.setattr(Admission, "_may_skip_breaker", lambda *given: False)
-    patch.setattr(admission, "_find_priority", lambda run, _: limits.QueuePriority(0, run.header.rollback_at_ms, 0))
+    patch.setattr(admission, "_find_priority", lambda run, _: limits.QueuePriority(0, run.header.rollback.at_ms, 0))
 
 
 # --- refusals ---------------------------------------------------------------------------------------------------------
@@ -758,7 +760,7 @@ def only_the_newest_turn_is_undone(patch: pytest.MonkeyPatch) -> None:
 
 
 def older_turns_do_not_wait(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr("amends.processors.model.state.UndoOrder.is_held", False)
+    patch.setattr("amends.processors.model.state.undo_request.UndoOrder.is_held", False)
 
 
 def later_turns_never_rely_on_older_ones(patch: pytest.MonkeyPatch) -> None:

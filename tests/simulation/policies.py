@@ -12,7 +12,7 @@ from tests.simulation.ledger_history import Case, Seen
 from tests.simulation.violation import Violation
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Header, StoredRollback
+from amends.processors.model.state.header import Header, StoredRollback
 from amends.processors.model.step_queries import find_open_incident
 from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.commands import Phase
@@ -75,10 +75,15 @@ class _PolicyChecker:
         self._awaits_agent = self._awaits_agent and not _makes_progress(before, event)
         ended = after.epoch > before.epoch
         by, must = self._failure(before, seen)
-        if isinstance(event, WorkflowEvent) and event.attributes.get("on_existing") == "acquire" and before.instance:
+        if (
+            isinstance(event, WorkflowEvent)
+            and event.attributes.get("on_existing") == "acquire"
+            and before.lease.instance
+        ):
             is_taken = before.phase is Phase.RUNNING and self._may_take(before, seen)
-            if after.instance != (event.instance if is_taken else before.instance):
-                yield f"{event.instance} tried to acquire it; the owner was {before.instance} and is {after.instance}"
+            if after.lease.instance != (event.instance if is_taken else before.lease.instance):
+                owners = f"the owner was {before.lease.instance} and is {after.lease.instance}"
+                yield f"{event.instance} tried to acquire it; {owners}"
         asked = isinstance(event, WorkflowEvent) and event.status in (
             WorkflowStatus.ROLLBACK_REQUESTED,
             WorkflowStatus.STARTED,  # a child that starts too late, or after its parent's rollback
@@ -134,8 +139,12 @@ class _PolicyChecker:
         if "silent_since" in asked:
             return before.armed_offset < int(asked["silent_since"])
         if before.pause is not None:
-            return asked.get("paused_by") == before.instance
-        return before.is_vacant or before.stop is not None or seen.at_ms - before.armed_at_ms >= before.lease_ms / 2
+            return asked.get("paused_by") == before.lease.instance
+        return (
+            before.lease.awaits_agent
+            or before.lease.stop is not None
+            or seen.at_ms - before.armed_at_ms >= before.lease.duration_ms / 2
+        )
 
     def _is_budget_spent(self, before: Header, event: StepEvent) -> bool:
         """Count a call that failed, once, and say whether it was one too many for its workflow or its tool."""

@@ -42,7 +42,7 @@ class UndoChecker:
     def violations(self) -> Iterator[Violation]:
         for case in self._cases:
             for seen in case.confirmed:
-                if NEWER_TASK in seen.event.attributes and seen.header.withheld_for:
+                if NEWER_TASK in seen.event.attributes and seen.header.undo_request.withheld_for:
                     continue  # an operator decides on each of its undos
                 for why in (*self._list_bans(case, seen), *self._list_objections(seen)):
                     yield Violation(4, f"{seen.event.by} took {seen.event.workflow_id} back {why}")
@@ -90,7 +90,7 @@ class UndoChecker:
         kinds = [it.attributes.get(UNDO_REQUEST) for it in since if it.workflow_offset == run]
         if kinds[:1] != [INTEND] or WITHDRAW in kinds:
             yield "without an intent, or after a withdrawal"
-        if seen.header.thread and case.opened.get(seen.header.instance, -1) > announced:
+        if seen.header.chat.thread and case.opened.get(seen.header.lease.instance, -1) > announced:
             yield "after an agent had resumed the turn"
         for at, effect in self._list_remaining(id, run, seen.at_ms):
             step_id = at.steps[effect.reference]
@@ -130,7 +130,7 @@ class UndoChecker:
             yield f"and was told that it is refused as {click.receipt.refusal}"
         for task, name, answered_ms in self._application.relied_on:
             runs = self._cases[self._pipeline.partition_of(name)].runs(name)
-            until_ms = min([answered_ms, *(it.header.rollback_at_ms for it in runs if it.is_rolled_back)])
+            until_ms = min([answered_ms, *(it.header.rollback.at_ms for it in runs if it.is_rolled_back)])
             if (task.workflow_id, task.workflow_offset) == run and seen.at_ms < until_ms - JITTER_MS:
                 yield "while a new message relied on it"
         accounts = {effect.account for _, effect in self._list_remaining(*run, seen.at_ms)} - {""}

@@ -15,7 +15,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.engines.in_memory.broker import MemoryBroker
 from amends.processors.engines.in_memory.engine import MemoryEngine
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
 from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho

@@ -10,7 +10,7 @@ from tests.support.memory_storage import MemoryStorage
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import OutputRecord
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.commands import Incident, ProbeCommand, ResendCommand, UndoCommand, WorkflowEcho
 from amends.schemas.contract import CallTerms, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms

@@ -7,7 +7,8 @@ from typing import Final
 from msgspec import Struct, field
 
 from amends.processors.aggregate.safeguards.records import is_overwrite
-from amends.processors.model.state import ABSENT, UNDO_DEAD, Step, UndoState
+from amends.processors.model.state.step import ABSENT, Step
+from amends.processors.model.state.undo import UNDO_DEAD, UndoState
 from amends.processors.model.step_queries import call_status, generated_target
 from amends.schemas.contract import COMPARE, Contract, Effect, is_restorable
 from amends.schemas.facts import Origin

@@ -28,7 +28,9 @@ from collections.abc import Collection, Mapping
 
 from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import ABSENT, NOWHERE, UNDO_DEAD, Step
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import ABSENT, Step
+from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.model.step_queries import call_status
 
 
@@ -58,7 +60,7 @@ def find_postponed(workflow: WorkflowView, waiting: Collection[int]) -> set[int]
 def find_outdated(workflow: WorkflowView) -> set[int]:
     """Return the steps whose undo deletes data and may have to be withheld or released. This runs for every event."""
     index = workflow.safeguards
-    if workflow.header.destroyed_by:
+    if workflow.header.relatives.destroyed_by:
         endangered = set(index.deleting)
     elif index.lost or index.beyond_repair or workflow.abandoned:
         last = max(_not_undone(workflow).values(), default=NOWHERE)
@@ -81,7 +83,7 @@ def find_destroyer(workflow: WorkflowView, step: Step) -> str:
     first = min(beyond_repair, key=beyond_repair.__getitem__, default=None)
     if first is not None and beyond_repair[first] < step.first_offset:
         return _name(workflow.steps[first])
-    return workflow.header.destroyed_by
+    return workflow.header.relatives.destroyed_by
 
 
 def has_destroyed_nothing(workflow: WorkflowView) -> bool:

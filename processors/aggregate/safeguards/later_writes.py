@@ -11,8 +11,10 @@ attempt that a compensator has already taken cannot be stopped, and opens an inc
 from __future__ import annotations
 
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import CLOSED_UNDO, UNDONE, Danger, Step, replace
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDONE, Danger
 from amends.processors.steps.call_attempts import with_incident
+from amends.schemas._record import replace
 from amends.schemas.attributes.children import LaterWrite
 
 
@@ -28,7 +30,7 @@ def find_later_writer(workflow: WorkflowView, step: Step) -> str:
     """Name a workflow whose write the step's undo would revert, or return ""."""
     link = workflow.header.parent_link
     is_requested = link is not None and link.asks
-    if step.undo is not None and Danger.OVERWRITTEN in step.undo.overruled:
+    if step.undo is not None and Danger.OVERWRITTEN in step.undo.decision.overruled:
         return ""
     return next((id for id, is_below_parent in step.later_writers if not (is_requested and is_below_parent)), "")
 

@@ -11,19 +11,11 @@ from __future__ import annotations
 
 from amends.processors.aggregate import covered_steps
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import (
-    ABSENT,
-    CLOSED_UNDO,
-    UNDO_DUE,
-    UNDONE,
-    ClosedBy,
-    Step,
-    Undo,
-    replace,
-    truncate_text,
-)
-from amends.processors.model.step_notes import with_notes
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import ABSENT, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, UNDONE, ClosedBy, Undo, UndoDecision
 from amends.processors.model.step_queries import call_status
+from amends.schemas._record import replace
 from amends.schemas.keys import retried_step
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 
@@ -36,9 +28,9 @@ def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset
             UNDONE,
             covered_before=offset,
             over_offset=offset,
-            pending_by=by,
             evidence=f"decided by {by}",
             closed_by=ClosedBy.OPERATOR,
+            decision=UndoDecision(pending_by=by),
         )
         # Open incidents show the undo's version from now on, and a version never falls.
         return [replace(step, undo=replace(undo, version=max(each.version for each in step.incidents)))]
@@ -48,17 +40,17 @@ def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset
 
 def guard_reverted(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> Step:
     """Return a step with its due undo in doubt, if an operator may have reverted the call."""
-    by = step.notes.maybe_reverted_by
+    by = step.target.maybe_reverted_by
     if by is None or step.undo is None or step.undo.state is not UNDO_DUE:
         return step
     why = f"{by[:100]} marked an incident about {step.tool_name} as undone, so this call may have been reverted by hand"
-    step = with_notes(step, maybe_reverted_by=None)
+    step = step.with_target(maybe_reverted_by=None)
     return covered_steps.doubted(step, workflow.contract_of(step), why, offset, at_ms)
 
 
 def _maybe_reverted(step: Step, by: str) -> Step:
     """Note the operator who may have reverted a call, unless another did so first."""
-    return with_notes(step, maybe_reverted_by=by) if step.notes.maybe_reverted_by is None else step
+    return step.with_target(maybe_reverted_by=by) if step.target.maybe_reverted_by is None else step
 
 
 def _find_tries(workflow: WorkflowView, step: Step) -> list[Step]:

@@ -29,7 +29,8 @@ from amends.processors.aggregate.safeguards.records import is_overwrite
 from amends.processors.aggregate.safeguards.reliance import find_held_back
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.same_record import made_record_of, may_be_same_record
-from amends.processors.model.state import ABSENT, UNDO_DUE, Step
+from amends.processors.model.state.step import ABSENT, Step
+from amends.processors.model.state.undo import UNDO_DUE
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.schemas.contract import Effect, Idempotency
 
@@ -43,7 +44,7 @@ def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
     so they are assumed to, as are those of the older workflows in a rewind. To keep planning linear, so are all but the
     nearest steps.
     """
-    if workflow.header.parent_link is not None or workflow.header.has_earlier_writers:
+    if workflow.header.parent_link is not None or workflow.header.rollback.has_earlier_writers:
         return True
     end = bisect_left(workflow.order, (step.first_offset, step.number))
     if end > _EARLIER_MAX:
@@ -64,16 +65,16 @@ def follows_own_write(workflow: WorkflowView, step: Step) -> bool:
 def find_masking_write(workflow: WorkflowView, step: Step) -> Step | None:
     """Return a later write that is rolled back and may have hidden this step's write from its probe, or None."""
     contract = workflow.contract_of(step)
-    if not step.probes or not step.image_digest or not _overwrites(workflow, step):
+    if not step.reconciliation.probes or not step.duplicates.image_digest or not _overwrites(workflow, step):
         return None
     for _, number in workflow.order[bisect_left(workflow.order, (step.first_offset, step.number)) + 1 :]:
         later = workflow.steps[number]
-        if later.first_at_ms > step.probed_at_ms:
+        if later.first_at_ms > step.reconciliation.probed_at_ms:
             break  # the probe has read the record as the step left it
         theirs = workflow.contract_of(later)
         if not may_be_same_record(step, contract, later, theirs):
             continue
-        if later.image_digest == step.image_digest:
+        if later.duplicates.image_digest == step.duplicates.image_digest:
             break  # this call has found the record unchanged
         if number in workflow.marked and call_status(later) is not ABSENT and _overwrites(workflow, later):
             return later

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.attributes.contracts import NO_BEFORE_IMAGE
 from amends.schemas.contract import COMPARE, HANDLER, Contract, find_reads
 

@@ -31,18 +31,10 @@ from amends.processors.aggregate.agent_undo import (
     effective_attempts,
 )
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import (
-    ABSENT,
-    NO_EFFECT,
-    NOWHERE,
-    PRESENT,
-    UNDO_DUE,
-    HeardCall,
-    Step,
-    UndoState,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import NOWHERE, truncate_text
+from amends.processors.model.state.relatives import HeardCall
+from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, Step
+from amends.processors.model.state.undo import UNDO_DUE, UndoState
 from amends.processors.model.step_queries import call_status, has_open_attempt, may_still_land
 from amends.schemas.contract import Effect
 from amends.schemas.facts import RelativeCall
@@ -59,7 +51,7 @@ _ANY_TOOL = "*"
 
 def hear(workflow: WorkflowView, calls: Iterable[RelativeCall], offset: int) -> None:
     """Store the calls that the event at `offset` lists. The latest report of a call replaces the earlier ones."""
-    known = {call.step_id: call for call in workflow.header.relative_calls}
+    known = {call.step_id: call for call in workflow.header.relatives.calls}
     for call in calls:
         step_id = truncate_text(call.step_id)
         tool_name = truncate_text(call.tool_name)
@@ -71,7 +63,7 @@ def hear(workflow: WorkflowView, calls: Iterable[RelativeCall], offset: int) -> 
 
 def list_calls(workflow: WorkflowView, since: int = NOWHERE) -> tuple[RelativeCall, ...]:
     """Return the calls that relatives must know of, among those made or heard of after the offset `since`."""
-    heard = {call.step_id: call for call in workflow.header.relative_calls}
+    heard = {call.step_id: call for call in workflow.header.relatives.calls}
     found = {step_id: call for step_id, call in heard.items() if call.offset > since}
     for step in workflow.steps:
         if step.child is None and step.effect is not NO_EFFECT and _last_offset(step) > since:
@@ -98,7 +90,9 @@ def _describe(workflow: WorkflowView, step: Step) -> HeardCall:
     status = call_status(step)
     is_marked = step.number in workflow.marked
     undos = (workflow.steps[number] for number in workflow.coverage.undone_by(step))
-    undone = [s for s in undos if s.undo and s.undo.by_agent_at_ms and s.undo.covered_before == step.first_offset]
+    undone = [
+        s for s in undos if s.undo and s.undo.overlap.by_agent_at_ms and s.undo.covered_before == step.first_offset
+    ]
     is_left = bool(undone) or (step.undo is not None and step.undo.state is UndoState.LOSS)
     is_undone = is_marked and step.number not in workflow.outstanding and not is_left
     is_gone = (status is ABSENT or is_undone) and not may_still_land(step)
@@ -149,8 +143,8 @@ def _limited(calls: list[HeardCall]) -> tuple[HeardCall, ...]:
 
 
 def _store(workflow: WorkflowView, calls: tuple[HeardCall, ...]) -> None:
-    if calls != workflow.header.relative_calls:
-        workflow.put_header(replace(workflow.header, relative_calls=calls))
+    if calls != workflow.header.relatives.calls:
+        workflow.update_relatives(calls=calls)
 
 
 # --- matching calls with steps ----------------------------------------------------------------------------------------
@@ -158,14 +152,14 @@ def _store(workflow: WorkflowView, calls: tuple[HeardCall, ...]) -> None:
 
 def find_concerned(workflow: WorkflowView) -> list[int]:
     """Return the outstanding steps whose `agent_tool` a relative has called, latest first."""
-    tools = {call.tool_name for call in workflow.header.relative_calls}
+    tools = {call.tool_name for call in workflow.header.relatives.calls}
     found = ((n, _agent_tool(workflow, workflow.steps[n])) for _, n in workflow.order if n in workflow.outstanding)
     return [number for number, tool in found if tool and (tool in tools or _ANY_TOOL in tools)][::-1]
 
 
 def close_if_undone(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
     """Close the steps with this step's target that relatives have undone. Return whether it is one of them."""
-    target = _target(workflow, step) if workflow.header.relative_calls else None
+    target = _target(workflow, step) if workflow.header.relatives.calls else None
     if target is None:
         return False
     for call in _calls_to_match(workflow, step, target):
@@ -178,7 +172,7 @@ def close_if_undone(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
         evidence = truncate_text(f"undone by the agent itself with {_name(call)}")
         workflow.put(close_step(undone, UndoneSpan(call.offset, NO_END, call.at_ms), evidence, at_ms))
         spent = call._replace(spent_on=tuple(sorted((*call.spent_on, digest_target(target)))))
-        _store(workflow, tuple(spent if each is call else each for each in workflow.header.relative_calls))
+        _store(workflow, tuple(spent if each is call else each for each in workflow.header.relatives.calls))
         if undone.number == step.number:
             return True
     return False
@@ -186,7 +180,7 @@ def close_if_undone(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
 
 def find_doubts(workflow: WorkflowView, step: Step) -> list[str]:
     """Name the calls of relatives that may have undone a step."""
-    target = _target(workflow, step) if workflow.header.relative_calls else None
+    target = _target(workflow, step) if workflow.header.relatives.calls else None
     if target is None:
         return []
     return [_name(call) for call in _calls_to_match(workflow, step, target) if _may_mean(workflow, call, target)]
@@ -214,7 +208,7 @@ def _calls_about(workflow: WorkflowView, step: Step, target: UndoTargetIds) -> l
     digest = digest_target(target)
     calls = [
         call
-        for call in workflow.header.relative_calls
+        for call in workflow.header.relatives.calls
         if call.tool_name in tools and call.offset > step.first_offset and not (call.is_gone or digest in call.spent_on)
     ]
     own = {_original_id(each) for each in workflow.steps} if calls else set[str]()

@@ -17,7 +17,8 @@ from collections.abc import Collection
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.policy import find_around
 from amends.processors.model.same_record import list_needs, list_provisions
-from amends.processors.model.state import UNDO_DUE, UNDO_OPEN, Step, UndoState
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import UNDO_DUE, UNDO_OPEN, UndoState
 from amends.schemas.attributes.contracts import DECLARED
 from amends.schemas.contract import Effect
 from amends.schemas.rules.versions import RULES_OF_1_0

@@ -18,7 +18,9 @@ from enum import Enum, auto
 from numbers import Number
 
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import ATTEMPT_SUCCEEDED, NOWHERE, PRESENT, UNDO_NOTHING, UNDONE, Danger, Step
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, PRESENT, Step
+from amends.processors.model.state.undo import UNDO_NOTHING, UNDONE, Danger
 from amends.processors.model.step_queries import call_status, generated_target
 from amends.schemas.contract import Contract, Idempotency, UndoTerms, find_reads
 from amends.schemas.facts import Origin
@@ -62,7 +64,7 @@ def _goes_first(other: Step, step: Step) -> bool:
         return other.undo is None and all(NOWHERE < each.ended_offset < step.first_offset for each in other.attempts)
     if other.undo is None:
         return other.first_offset < step.first_offset
-    return other.undo.withheld != Danger.SAME_UNDO and Danger.SAME_UNDO not in other.undo.overruled
+    return other.undo.decision.withheld != Danger.SAME_UNDO and Danger.SAME_UNDO not in other.undo.decision.overruled
 
 
 def _was_gone_before(other: Step, step: Step) -> bool:

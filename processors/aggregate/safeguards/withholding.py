@@ -10,20 +10,13 @@ from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.safeguards.later_writes import find_later_writer
 from amends.processors.aggregate.safeguards.same_undo import Sharing, find_sharing
 from amends.processors.aggregate.view import WorkflowView
-from amends.processors.model.state import (
-    PRESENT,
-    UNDO_DEAD,
-    UNDO_DUE,
-    UNDO_NOTHING,
-    Danger,
-    Step,
-    Undo,
-    replace,
-    truncate_text,
-)
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import PRESENT, Step
+from amends.processors.model.state.undo import UNDO_DEAD, UNDO_DUE, UNDO_NOTHING, Danger, Undo
 from amends.processors.model.step_queries import call_status, find_open_incident, is_doubted_refusal
 from amends.processors.steps.call_attempts import without_incident
 from amends.processors.steps.undo_attempts import close_undo_incidents, with_undo_dead
+from amends.schemas._record import replace
 from amends.schemas.contract import Contract, find_reads
 from amends.schemas.facts import Origin
 from amends.schemas.later_updates import NO_WARNINGS
@@ -35,7 +28,7 @@ def guard_undo(workflow: WorkflowView, step: Step, contract: Contract | None, of
     undo = step.undo
     if undo is None or not (undo.state is UNDO_DUE or is_withheld(step)):
         return step
-    may_share = step.generated_id and not (undo.started or undo.edited_by)
+    may_share = step.generated_id and not (undo.started or undo.edit.by)
     shared = find_sharing(workflow, step, contract) if may_share else None
     if shared is not None and shared[0] is Sharing.NOTHING_TO_UNDO:
         evidence = f"it returned the same id as step {shared[1].step_id}"
@@ -51,13 +44,15 @@ def guard_undo(workflow: WorkflowView, step: Step, contract: Contract | None, of
         return close_undo_incidents(replace(step, origin=Origin.EXISTED, undo=closed), at_ms, evidence)
     danger, reason = _find_danger(workflow, step, contract, undo, None if shared is None else shared[1])
     if undo.state is UNDO_DEAD:
-        if danger == undo.withheld:
+        if danger == undo.decision.withheld:
             return step
-        undo = replace(undo, state=UNDO_DUE, withheld="", version=undo.version + 1)  # its attempt is still unused
+        undo = replace(
+            undo, state=UNDO_DUE, version=undo.version + 1, decision=replace(undo.decision, withheld="")
+        )  # its attempt is still unused
         step = without_incident(replace(step, undo=undo), UNDO_WITHHELD, at_ms, "its cause is gone")
     if not danger:
         return step
-    noted = replace(step, undo=replace(undo, withheld=danger))
+    noted = replace(step, undo=undo.with_decision(withheld=danger))
     return with_undo_dead(noted, UNDO_WITHHELD, truncate_text(reason), offset, at_ms)
 
 
@@ -70,13 +65,13 @@ def _find_danger(
     workflow: WorkflowView, step: Step, contract: Contract | None, undo: Undo, same: Step | None
 ) -> tuple[str, str]:
     """Return the first danger that no operator has overruled and a sentence about it, or two empty strings."""
-    if _may_be_anothers(step, contract) and Danger.NOT_OURS not in undo.overruled:
+    if _may_be_anothers(step, contract) and Danger.NOT_OURS not in undo.decision.overruled:
         if is_doubted_refusal(step):
             return Danger.NOT_OURS, (
                 f"{step.tool_name} was refused, but its probe has found an effect under the call's key. Its client has "
                 "probably tried twice. Undo the effect, unless a later try has found it and relies on it"
             )
-        if step.recheck_at_ms or 0 < step.reply_at_ms <= step.probed_at_ms:
+        if step.reconciliation.recheck_at_ms or 0 < step.reconciliation.reply_at_ms <= step.reconciliation.probed_at_ms:
             return Danger.NOT_OURS, (
                 f"the probe of {step.tool_name} has found an effect after the agent went on without it. amends cannot "
                 "tell whether this call made it or another caller did, such as a user who has tried again. "
@@ -86,7 +81,7 @@ def _find_danger(
             f"amends cannot tell whether {step.tool_name} made its effect or found it already there, so the undo may "
             "remove another caller's work"
         )
-    if same is not None and Danger.SAME_UNDO not in undo.overruled:
+    if same is not None and Danger.SAME_UNDO not in undo.decision.overruled:
         return Danger.SAME_UNDO, (
             f"{step.tool_name} returned the same id as the call in step {same.step_id}, so its undo may repeat the "
             "undo of that step. It is needed only if both calls had an effect"
@@ -96,13 +91,14 @@ def _find_danger(
             f"workflow {writer!r} of the same task has written the record of {step.tool_name} since, so this undo "
             "would revert that write too. If its value is to stay, accept the loss"
         )
-    if workflow.header.withheld_for and Danger.RELIED_ON not in undo.overruled:
+    withheld_for = workflow.header.undo_request.withheld_for
+    if withheld_for and Danger.RELIED_ON not in undo.decision.overruled:
         return Danger.RELIED_ON, (
-            f"the application has asked to undo {step.tool_name}, but {workflow.header.withheld_for}, and may rely on "
+            f"the application has asked to undo {step.tool_name}, but {withheld_for}, and may rely on "
             "this call. If it does, accept the loss"
         )
     number = step.number
-    if number in workflow.safeguards.deleting and Danger.LAST_COPY not in undo.overruled:
+    if number in workflow.safeguards.deleting and Danger.LAST_COPY not in undo.decision.overruled:
         destroyer = find_destroyer(workflow, step)
         if destroyer and (undo.state is UNDO_DEAD or not _would_wait(workflow, step)):
             return Danger.LAST_COPY, (
@@ -124,5 +120,5 @@ def _may_be_anothers(step: Step, contract: Contract | None) -> bool:
     is_in_output = (
         contract is not None and contract.existed_when != "" and find_reads(contract, contract.existed_when).output
     )
-    would_show = step.shared_key or step.finds_existing or is_in_output
-    return would_show and not step.may_repeat and call_status(step) is not PRESENT
+    would_show = step.duplicates.shared_key or step.duplicates.finds_existing or is_in_output
+    return would_show and not step.duplicates.may_repeat and call_status(step) is not PRESENT

@@ -139,7 +139,7 @@ class Processor:
         """Return the workflow's current lease, or None if it has been evicted."""
         with self._lock:
             held = self._partition.workflow(workflow_id)
-            return None if held is None else held.header.lease_ms
+            return None if held is None else held.header.lease.duration_ms
 
     def ask(self, lookup: Lookup) -> OutputRecord:
         """Write a lookup, and return the processor's answer."""

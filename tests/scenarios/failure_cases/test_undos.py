@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Decision, Failure, Party, Resolution, StepStatus, UndoEvent, UndoStatus, WorkflowStatus

@@ -19,7 +19,7 @@ from amends.console.operations.exported_runs import ExportedRun
 from amends.console.operations.read_topics import kafka_settings, read_topics
 from amends.console.views.event_text import describe_ledger_event
 from amends.console.views.exported_calls import SETTLED, ExportedCall
-from amends.processors.model.state import CallStatus
+from amends.processors.model.state.step import CallStatus
 from amends.schemas.text import escape_line, format_count
 
 app = typer.Typer(no_args_is_help=True, help="Read the events in the ledger.")

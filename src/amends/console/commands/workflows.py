@@ -67,7 +67,7 @@ from amends.console.views.read_model import IncidentFilter, WorkflowFilter
 from amends.console.views.timeline import WorkflowReport, build_workflow_report, paused_until, resume_advice
 from amends.console.views.waits import OBSTACLES
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.schemas.commands import Incident, Phase, WorkflowEcho
 from amends.schemas.contract import is_restorable
 from amends.schemas.facts import Resolution

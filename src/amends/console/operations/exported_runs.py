@@ -21,7 +21,8 @@ from amends.console.views.exported_calls import (
 from amends.console.views.replay import DEFAULT_CONFIG, StoredRecord, WorkflowReplay, parse_event
 from amends.kafka.consume.offset_evidence import is_step_of_salt
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, CallStatus
+from amends.processors.model.state.header import CLOSED_PHASES
+from amends.processors.model.state.step import CallStatus
 from amends.processors.state_machine.routing import closed_at_ms
 from amends.processors.transitions import child_side
 from amends.schemas.attributes.jobs import AFTER_RUN
@@ -301,7 +302,7 @@ def _replay(workflow_id: str, run: _Run, *, then_roll_back: bool = False) -> Wor
 def _explain_unfinished(state: Workflow, events: list[Fact], calls: list[ExportedCall], *, has_children: bool) -> str:
     """Return why a run is not known to be finished, or "" if it is."""
     header = state.header
-    if header.unread:
+    if header.replay.unread:
         return "it has unreadable records, so calls may be missing"
     expiries = [n for n, event in enumerate(events) if _is_expiry(event, header.epoch)]
     if header.phase in CLOSED_PHASES and closed_at_ms(state) is not None:

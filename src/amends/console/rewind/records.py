@@ -13,7 +13,7 @@ from amends.console.rewind.model import LaterUse, Member, list_runs
 from amends.console.store import PayloadsUnavailableError, Store
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import record_address
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.data_flow import is_id_name
 from amends.schemas.rules.record_names import FROM_INPUT, FROM_OUTPUT, Names

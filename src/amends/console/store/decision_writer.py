@@ -40,7 +40,7 @@ from amends.console.views.replay import StoredRecord
 from amends.kafka.records import Record
 from amends.kafka.signing.keyring import Keyring
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import truncate_text
+from amends.processors.model.state.base import truncate_text
 from amends.processors.state_machine.decode import read_breaker_retry
 from amends.schemas.attributes.decisions import (
     ACCEPTED_RISK,
@@ -130,7 +130,7 @@ class DecisionWriter:
         lane = "" if contract is None else lane_of(contract)
         action = action_name(event)
         undo = None if step is None else step.undo
-        if outcome.name == APPLIED and undo is not None and undo.pending == action:
+        if outcome.name == APPLIED and undo is not None and undo.decision.pending == action:
             outcome = _Outcome(APPLIED, WAITS_FOR_ATTEMPT, was_deferred=True)
         amounts, children = list_stakes(after, step_id, event)
         identity = f"{record.partition}:{record.offset}:{event.timestamp_ms}"  # a recreated ledger repeats offsets

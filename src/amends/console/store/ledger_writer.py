@@ -40,7 +40,8 @@ from amends.kafka.records import Record
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IDLE_GAP_MIN_MS
-from amends.processors.model.state import CLOSED_PHASES, NOWHERE
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import CLOSED_PHASES
 from amends.processors.state_machine.decode import is_workflow_key
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.transitions import child_side
@@ -254,7 +255,7 @@ class LedgerWriter:
         self._write_gaps()
         sql = "SELECT ended_ms, gap_ms FROM gaps WHERE part = ? AND ended_ms > ? AND gap_ms * 2 > ? ORDER BY ended_ms"
         armed = next((run.header for run in runs if run.header.armed_offset == event.armed_offset), None)
-        return () if armed is None else self._db.all(sql, record.partition, armed.armed_at_ms, armed.lease_ms)
+        return () if armed is None else self._db.all(sql, record.partition, armed.armed_at_ms, armed.lease.duration_ms)
 
     def _write_gaps(self) -> None:
         self._db.insert("gaps", [(*end, ms) for end, ms in self._gaps.items()], replacing("part, ended_ms", "gap_ms"))
@@ -319,7 +320,7 @@ def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | N
     if (
         header.phase is before
         or header.phase is Phase.NONE
-        or (header.parent_link is not None and header.parent_link.unborn)
+        or (header.parent_link is not None and header.parent_link.is_placeholder)
     ):
         return
     if before is None:
@@ -329,7 +330,7 @@ def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | N
         counts.totals["closed", header.phase.lower()] += 1
         counts.minutes[minute, header.phase.lower()] += 1
     if header.phase is Phase.COMPENSATED:
-        took_ms = max(0, record.appended_at_ms - header.rollback_at_ms)
+        took_ms = max(0, record.appended_at_ms - header.rollback.at_ms)
         counts.totals["undo_time", str(next(s for s in UNDO_TIME_BUCKETS_S if took_ms <= s * 1000))] += 1
         counts.totals["undo_time_ms", ""] += took_ms
 

@@ -31,7 +31,7 @@ from amends.console.views.effects.lasting_writes import (
     list_undone,
 )
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.facts import Origin
 
 EFFECT_TABLES = ("lasting_writes", "undone_values")

@@ -33,7 +33,7 @@ from amends.console.views.causes import WAITING_PARENTS, Cause
 from amends.console.views.money import Money, parse_money
 from amends.console.views.read_model import IncidentFilter
 from amends.kafka.admin.cluster_facts import GroupFacts
-from amends.processors.model.state import CLOSED_PHASES
+from amends.processors.model.state.header import CLOSED_PHASES
 from amends.schemas.attributes.incidents import PAUSED_BY
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import BREAKER_OPEN, PAUSED_KIND

@@ -48,7 +48,8 @@ from amends.console.views.timeline import UNREADABLE, ChildRow, is_heartbeat
 from amends.console.views.waits import OBSTACLES, Obstacles, describe_workflow_wait, find_obstacles
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import Header, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import Header
 from amends.processors.output.status import build_status_record
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.commands import Phase, WorkflowEcho

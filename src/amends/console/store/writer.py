@@ -33,7 +33,7 @@ from amends.console.views.read_model import dead_letter_row
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.signing.keyring import Keyring
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import truncate_text
+from amends.processors.model.state.base import truncate_text
 from amends.schemas.attributes.incidents import UNCONFIRMED, UNCONFIRMED_BY
 from amends.schemas.commands import Incident, WorkflowEcho
 from amends.schemas.keys import incident_id, is_archive_key

@@ -6,7 +6,8 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Header, Step
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent
 from amends.schemas.rules.undo_requests import CONFIRM
@@ -59,7 +60,7 @@ def find_outcome(event: Fact, offset: int, before: RunState | None, after: Workf
     if is_on_approval and step.approval is not None and step.approval.refused:
         return IGNORED, step.approval.refused
     is_edit = isinstance(event, Resolution) and event.decision is Decision.EDIT_ARGS
-    has_new_arguments = step.undo is not None and step.undo.edited_offset == offset
+    has_new_arguments = step.undo is not None and step.undo.edit.offset == offset
     if is_edit and step != was and not has_new_arguments:
         return IGNORED, "the undo could not be edited; its incident says why"
     return (IGNORED, _NO_CHANGE) if step == was else (APPLIED, "")
@@ -67,4 +68,11 @@ def find_outcome(event: Fact, offset: int, before: RunState | None, after: Workf
 
 def _decided(header: Header) -> Header:
     """Return a header without what even an ignored event changes."""
-    return replace(header, folded_to=0, fenced_offset=0, shards=(), skips=(), intent=None)
+    return replace(
+        header,
+        applied_to=0,
+        fenced_offset=0,
+        shards=(),
+        skips=(),
+        undo_request=replace(header.undo_request, intent=None),
+    )

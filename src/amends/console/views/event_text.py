@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import assert_never
 
 from amends.console.views.undo_arguments import explain_references
-from amends.processors.model.state import truncate_text
+from amends.processors.model.state.base import truncate_text
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.decisions import ACCEPTED_RISK
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN

@@ -33,7 +33,8 @@ from amends.processors.aggregate.covered_steps import is_covered_by_another
 from amends.processors.aggregate.safeguards.withholding import is_withheld
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import find_latest_arguments
-from amends.processors.model.state import CallStatus, Step, UndoState
+from amends.processors.model.state.step import CallStatus, Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.output.summaries import describe_awaited
 from amends.schemas.attributes.calls import OWN_KEY
@@ -361,7 +362,7 @@ def _list_doubts(step_id: str, call: _Call, context: RunContext, made: Set[str],
     step = None if reasons else _find_step(context.rolled_back, step_id)
     if step is not None and step.undo is not None and step.undo.state is UndoState.UNDONE:
         yield step.undo.evidence or "it may have been reverted"
-    elif step is not None and (step.notes.maybe_reverted_by or (step.undo is not None and step.undo.doubt)):
+    elif step is not None and (step.target.maybe_reverted_by or (step.undo is not None and step.undo.doubt)):
         yield "the processor would check whether it has been reverted"
 
 
@@ -372,7 +373,7 @@ def _list_dangers(step_id: str, call: _Call, context: RunContext) -> Iterator[st
     undo = None if step is None else step.undo
     if not call.decisions.keys().isdisjoint((Decision.ACCEPT_LOSS, Decision.MARK_ABSENT)):
         yield "this copy does not show whether an operator's decision closed it"
-    if Decision.EDIT_ARGS in call.decisions and (undo is None or not undo.edited_by):
+    if Decision.EDIT_ARGS in call.decisions and (undo is None or not undo.edit.by):
         yield "the undo arguments may lack an operator's edit"
     if state is None or step is None:
         return
@@ -381,13 +382,13 @@ def _list_dangers(step_id: str, call: _Call, context: RunContext) -> Iterator[st
     elif undo is not None and undo.state is UndoState.DEAD:
         is_changed = find_open_incident(step.incidents, "changed_since") is not None
         is_untried = call.outcome is CallStatus.PRESENT and not call.undos
-        if is_withheld(step) or is_changed or is_untried or undo.made_again_by >= 0:
+        if is_withheld(step) or is_changed or is_untried or undo.overlap.made_again_by >= 0:
             yield from _list_incidents(step)
     elif step.number in state.waiting():
         yield f"{describe_awaited(state, step)} needs an operator first"
     elif is_covered_by_another(state, step):
         yield "the undo of an earlier call also reverts it, so run only that one"
-    elif call.origin is Origin.UNCLEAR and (undo is None or not undo.overruled):
+    elif call.origin is Origin.UNCLEAR and (undo is None or not undo.decision.overruled):
         yield "another caller may have made the effect"
 
 

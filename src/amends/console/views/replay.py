@@ -16,7 +16,8 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import Headers, LedgerRecord
-from amends.processors.model.state import NOWHERE, Step, StoredIncident, truncate_text
+from amends.processors.model.state.base import NOWHERE, StoredIncident, truncate_text
+from amends.processors.model.state.step import Step
 from amends.processors.output.outbox import SentRecords
 from amends.processors.state_machine.apply import EventApplier
 from amends.processors.state_machine.decode import read_event
@@ -215,7 +216,7 @@ def replay_entries(
     for entry in own:
         while later and later[0][1].offset < entry.offset:
             replay.apply_entry(*later.popleft())
-        if workflow is not None and entry.offset <= workflow.header.folded_to:  # the snapshot includes it
+        if workflow is not None and entry.offset <= workflow.header.applied_to:  # the snapshot includes it
             continue
         before = RunState.capture(workflow) if workflow is not None and is_operator_decision(entry.fact) else None
         if (workflow := replay.apply_entry(started, entry)) is None:

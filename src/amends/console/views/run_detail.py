@@ -17,12 +17,9 @@ from amends.console.views.undo_arguments import explain_references
 from amends.console.views.waits import Obstacles, describe_step_wait, find_next_retry_ms
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import describe_edit, find_latest_arguments
-from amends.processors.model.state import (
-    CLOSED_UNDO,
-    UNDO_OPEN,
-    Step,
-    truncate_text,
-)
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_OPEN
 from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.output.summaries import describe_share, fate, find_awaited_step, find_sent_key
@@ -234,7 +231,7 @@ def describe_step(
         undo_idempotency="" if terms is None else terms.idempotency.value,
         has_verify=contract is not None and contract.verify is not None,
         may_be_undone=undo is not None and undo.doubt,
-        last_error="" if undo is None else undo.last_error,
+        last_error="" if undo is None else undo.failures.last_error,
         residue=truncate_text(find_residue(step, contract)),
         next_retry_at_ms=find_next_retry_ms(step),
         window_closes_at_ms=None if is_closed else closes_at_ms(step, contract),

@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from amends.console.views.row_counts import RowCounts, read_row_counts
 from amends.console.views.step_description import StepDescription
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import BLANK_STEP, CLOSED_UNDO, AttemptState, CallStatus, ClosedBy, Step, UndoState
+from amends.processors.model.state.step import BLANK_STEP, AttemptState, CallStatus, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, ClosedBy, UndoState
 from amends.processors.model.step_queries import call_status, find_undo_warnings
 from amends.processors.output.summaries import describe_share, fate, find_awaited_step
 from amends.processors.steps import call_attempts
@@ -139,7 +140,7 @@ def _with_undo(row: StepRow, workflow: Workflow, needs_check: Container[str]) ->
         text += ", needs a check"
     elif row.verified:
         text += ", verified"
-    return replace(row, undo=text + " by its agent" * bool(undo.by_agent_at_ms), undo_closed=True)
+    return replace(row, undo=text + " by its agent" * bool(undo.overlap.by_agent_at_ms), undo_closed=True)
 
 
 def recorded_contract(step_id: str | None, entries: Iterable[LedgerEntry]) -> Contract | None:

@@ -10,7 +10,10 @@ from collections.abc import Iterable, Mapping
 from amends.console.views.causes import simplify_error
 from amends.console.views.times import format_timestamp
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, OPEN, UNDO_DUE, UNKNOWN, Step, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import CLOSED_PHASES
+from amends.processors.model.state.step import OPEN, UNKNOWN, Step
+from amends.processors.model.state.undo import UNDO_DUE
 from amends.processors.model.step_queries import call_status, lease_ends_ms, settles_at_ms
 from amends.processors.output.summaries import describe_awaited, find_awaited_step
 from amends.schemas.commands import Phase
@@ -44,7 +47,7 @@ def find_obstacles(open_incidents: Iterable[tuple[str, str, str]]) -> Obstacles:
 def find_next_retry_ms(step: Step) -> int | None:
     """Return when the backoff of a step's undo ends, or None if the undo is not waiting to be tried again."""
     undo = step.undo
-    return undo.not_before_ms if undo is not None and undo.state is UNDO_DUE and undo.spent else None
+    return undo.not_before_ms if undo is not None and undo.state is UNDO_DUE and undo.failures.counted else None
 
 
 def describe_workflow_wait(workflow: Workflow) -> str:
@@ -54,11 +57,11 @@ def describe_workflow_wait(workflow: Workflow) -> str:
         return "an operator to resolve the workflow's incident"
     if header.phase in CLOSED_PHASES:
         return ""
-    if header.is_vacant:
+    if header.lease.awaits_agent:
         return "an agent to resume and finish it"
-    due = _utc(header.armed_at_ms + header.lease_ms)
+    due = _utc(header.armed_at_ms + header.lease.duration_ms)
     if header.pause is not None:
-        awaited = "its queue to retry it" if header.pause_kind == PauseKind.RETRY else "an agent to resume it"
+        awaited = "its queue to retry it" if header.lease.pause_kind == PauseKind.RETRY else "an agent to resume it"
         return f"{awaited} by {due} ({header.pause.text})"
     if header.phase is not Phase.RUNNING:
         return ""
@@ -92,7 +95,7 @@ def _describe_outcome_wait(workflow: Workflow, step: Step, obstacles: Obstacles)
     evidence = "evidence of whether the call took effect"
     if obstacle := _find_obstacle(workflow, step, obstacles):
         return f"{evidence}, and for {obstacle}"
-    if step.probed_at_ms >= settled_ms:
+    if step.reconciliation.probed_at_ms >= settled_ms:
         return evidence
     if any(attempt.accepted and not attempt.absent for attempt in step.attempts):
         return f"the service to complete the call that it accepted, until {_utc(settled_ms)}"
@@ -105,8 +108,8 @@ def _describe_undo_wait(workflow: Workflow, step: Step, obstacles: Obstacles) ->
         return f"an operator to decide on {later.tool_name}, {describe_awaited(workflow, step)}"
     if obstacle := _find_obstacle(workflow, step, obstacles):
         return obstacle
-    if step.undo is not None and step.undo.accepted_until_ms > step.undo.opened_at_ms:
-        return f"the service to complete the undo that it was sent, until {_utc(step.undo.accepted_until_ms)}"
+    if step.undo is not None and step.undo.acceptance.until_ms > step.undo.opened_at_ms:
+        return f"the service to complete the undo that it was sent, until {_utc(step.undo.acceptance.until_ms)}"
     if (retry_ms := find_next_retry_ms(step)) is not None:
         return f"a compensator of lane {lane} to try its undo again, not before {_utc(retry_ms)}"
     number = step.number

@@ -11,7 +11,7 @@ from amends.console.views.effects.claims import list_written
 from amends.console.views.effects.footprint import Reversal, RunId
 from amends.console.views.effects.written_values import list_texts
 from amends.processors.model.same_record import created_ids, is_same_record
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.facts import StepEvent, UndoEvent
 
 _OTHERS_MAX = 2_000

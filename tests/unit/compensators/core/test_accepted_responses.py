@@ -15,7 +15,7 @@ from amends.compensators.core.handler_results import undo_answer
 from amends.compensators.core.ownership import Owned, Released, check_undo_ownership
 from amends.compensators.execution.handler_input import Invocation
 from amends.compensators.execution.invocation import invoke
-from amends.processors.model.state import Undo
+from amends.processors.model.state.undo import Undo
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.model.effects import Returned
 from amends.schemas.commands import UndoCommand
@@ -260,7 +260,7 @@ def test_an_accepted_undo_is_polled_by_verify_without_using_up_attempts() -> Non
         assert ledger.commanded()[-1] == [("t", 0, attempt)]
         undo(ledger, UndoStatus.STARTED, attempt)
         undo(ledger, UndoStatus.UNKNOWN, attempt, Failure("amends.NotYet", "still there"))
-    assert undo_of(ledger).spent == 0
+    assert undo_of(ledger).failures.counted == 0
     ledger.wait(6_000, until=lambda: len(ledger.commanded()) > 8)
     undo(ledger, UndoStatus.STARTED, 8)
     undo(ledger, UndoStatus.UNDONE, 8)
@@ -286,7 +286,7 @@ def test_an_undo_that_is_accepted_again_gets_a_new_deadline_within_the_retry_lim
         undo(ledger, UndoStatus.UNKNOWN, attempt, TAKEN)
         ledger.wait(6_000, until=lambda attempt=attempt: ledger.commanded()[-1][0][2] > attempt)  # type: ignore[misc]
         assert ledger.of(UndoCommand)[-1].entries[0].polls
-        assert undo_of(ledger).spent == spent
+        assert undo_of(ledger).failures.counted == spent
     ledger.wait(DONE_WITHIN_MS + 5_000, step_ms=1_000)
     attempt = ledger.commanded()[-1][0][2]
     undo(ledger, UndoStatus.STARTED, attempt)
@@ -364,10 +364,10 @@ def test_each_accepted_attempt_without_idempotency_has_its_own_deadline(kind: Id
     ledger.wait(40_000, until=lambda: undo_of(ledger).attempt == 1)
     undo(ledger, UndoStatus.STARTED, 1)
     undo(ledger, UndoStatus.UNKNOWN, 0, TAKEN)  # and nobody looked: the next was sent
-    before = undo_of(ledger).accepted_until_ms
+    before = undo_of(ledger).acceptance.until_ms
     ledger.wait(5_000)
     undo(ledger, UndoStatus.UNKNOWN, 1, TAKEN)
-    until_ms = undo_of(ledger).accepted_until_ms
+    until_ms = undo_of(ledger).acceptance.until_ms
     assert (until_ms > before) is (kind is Idempotency.NEITHER)  # the others know it for the one that they have
 
 
@@ -417,7 +417,7 @@ def test_a_repeated_failure_callback_uses_up_no_attempt() -> None:
     undo(ledger, UndoStatus.STARTED, 0)
     for _ in range(2):
         undo(ledger, UndoStatus.FAILED, 0, Failure("Remote", "dropped"))
-        assert (undo_of(ledger).attempt, undo_of(ledger).spent) == (1, 1)
+        assert (undo_of(ledger).attempt, undo_of(ledger).failures.counted) == (1, 1)
 
 
 def test_a_poll_in_flight_when_the_service_gave_up_does_not_restart_the_wait() -> None:

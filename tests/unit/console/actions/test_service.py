@@ -276,7 +276,7 @@ def test_a_heartbeat_timeout_that_the_processor_rejected_after_an_outage_does_no
     header = bench.pipeline.partition.workflow("a").header
     bench.pipeline.pass_by(600_000)  # Kafka was away, so the lease is extended
     bench.pipeline.add(
-        Timeout("a", TimeoutKind.HEARTBEAT, 0, header.armed_offset, header.armed_at_ms + header.lease_ms)
+        Timeout("a", TimeoutKind.HEARTBEAT, 0, header.armed_offset, header.armed_at_ms + header.lease.duration_ms)
     )
     assert bench.pipeline.phase("a") == "RUNNING"
     request = ActionRequest(Action.APPROVE, Target.INCIDENT, approval.incident_id, "why")

@@ -7,7 +7,7 @@ from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.console.decisions.retry import build_retry_event, find_retryable_incidents
 from amends.console.decisions.rollback import OperatorRequest
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Decision, Party, Resolution, UndoStatus, WorkflowStatus

@@ -6,7 +6,8 @@ import pytest
 
 from amends.integrations.durable import Activities, Activity, Callers, Execution, State, Watcher
 from amends.integrations.durable.shared_work import build_verdict, join
-from amends.processors.model.state import Header, ParentLink, Sharing
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.relatives import ParentLink, Relatives, Sharing
 from amends.processors.store.changelog import decode_header, encode_header
 from amends.schemas.commands import Phase
 from amends.schemas.rules.shared_work import OUTSIDE, Verdict
@@ -154,7 +155,7 @@ def test_a_verdict_that_a_join_has_overtaken_is_ignored(engine):
 
 def test_the_callers_survive_a_restart_of_the_processor():
     sharing = Sharing((SECOND,), Verdict.IN_USE.value, 5)
-    header = Header(WORK, 1, 2, Phase.SUCCEEDED, parent_link=ParentLink(FIRST, 0), sharing=sharing)
+    header = Header(WORK, 1, 2, Phase.SUCCEEDED, parent_link=ParentLink(FIRST, 0), relatives=Relatives(sharing=sharing))
     assert decode_header(encode_header(header)) == header
 
 

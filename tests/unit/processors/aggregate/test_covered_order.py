@@ -10,7 +10,7 @@ from tests.support.call_counter import Calls
 from tests.support.partition_ledger import Ledger, contract_of
 from tests.support.plan_builders import begin, book, booking, commanded, covering, did, fail, ids, ledger
 
-from amends.processors.model.state import CLOSED_UNDO
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.planning.batches import EXAMINED_MAX
 from amends.schemas.attributes.undos import HAS_KEY, PROVISIONAL
 from amends.schemas.commands import UndoCommand

@@ -9,7 +9,7 @@ import pytest
 from tests.support.call_counter import Calls
 
 from amends.processors.aggregate.dependency_graph import WINDOW_OPEN, DependencyGraph
-from amends.processors.model.state import Attempt, AttemptState, DataFlow, Step
+from amends.processors.model.state.step import Attempt, AttemptState, DataFlow, Step
 from amends.schemas.rules.data_flow import UNKNOWN_ID
 
 

@@ -10,7 +10,8 @@ from tests.support.parent_child_cluster import BOOK, PAY, SHIP, TOPICS, ParentCh
 
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import NOWHERE, Header
+from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import Header
 from amends.processors.state_machine.decode import ORIGINAL_OFFSET_HEADER
 from amends.processors.state_machine.partition import Partition
 from amends.processors.transitions.child_side import ANNOUNCED_MAX, CLOCKS_MS
@@ -469,4 +470,4 @@ def whenever_asked(header: Header) -> Header:
     """A repeated request is heard by what stands in for the child under that announcement, if that is held."""
     assert header.parent_link is not None
     asks = tuple(ask._replace(offset=NOWHERE) for ask in header.parent_link.asks)
-    return replace(header, parent_link=header.parent_link._replace(asks=asks), folded_to=NOWHERE)
+    return replace(header, parent_link=header.parent_link._replace(asks=asks), applied_to=NOWHERE)

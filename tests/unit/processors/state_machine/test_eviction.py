@@ -18,7 +18,7 @@ from tests.unit.processors.state_machine.eviction_builders import (
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import Header
+from amends.processors.model.state.header import Header
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store import changelog
 from amends.processors.store.pending_replay import PendingReplay

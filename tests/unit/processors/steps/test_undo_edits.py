@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.store.changelog import decode_step, encode_step
 from amends.schemas.commands import DeadLetter, Incident, UndoCommand
@@ -45,7 +45,7 @@ def test_an_edit_is_tried_under_a_new_key_version_with_a_new_budget() -> None:
     assert entry.key == undo_key("x", 1)
     undo = ledger.step("x").undo
     assert undo is not None
-    assert (undo.edited_by, undo.edited_offset, undo.spent) == ("someone", at, 0)
+    assert (undo.edit.by, undo.edit.offset, undo.failures.counted) == ("someone", at, 0)
     assert ledger.incidents() == {"undo_failed": "CLOSED"}
     ledger.undone("x", generation=1)
     assert ledger.phase == "COMPENSATED"
@@ -184,7 +184,7 @@ def test_edited_arguments_stay_with_their_undo_if_the_calls_outcome_is_repeated_
     found = ledger.step("x").undo
     assert found is not None
     assert found == done
-    assert found.edited_arguments.encode() == NEW
+    assert found.edit.arguments.encode() == NEW
 
 
 def test_the_undo_of_an_effect_discovered_later_uses_its_own_calls_arguments() -> None:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.schemas.commands import DeadLetter, UndoCommand
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import ACCEPTED, Decision, Failure, Party, UndoEvent, UndoStatus, WorkflowStatus

@@ -56,7 +56,7 @@ def test_a_finished_run_that_gets_an_incident_is_kept_and_snapshotted():
     ledger.did("late", PAY, workflow_offset=0)
     ledger.checkpoint()
     ledger.wait(3 * GRACE_MS, step_ms=GRACE_MS)
-    assert ledger.workflow.header.carried_at_ms
+    assert ledger.workflow.header.replay.snapshot_at_ms
 
 
 def test_a_finished_run_keeps_no_snapshot_timer():

@@ -5,7 +5,7 @@ from hashlib import blake2b
 
 import pytest
 
-from amends.processors.model.state import Header
+from amends.processors.model.state.header import Header, Job, RollbackDetails
 from amends.processors.store.ended_jobs import EndedJobs, Ending
 from amends.schemas.commands import Phase
 from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, RETURNED_NONE, Attempt
@@ -13,9 +13,14 @@ from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, RETURNED_NONE, Attemp
 DAY_MS = 86_400_000
 
 
-def finish(jobs, numbers, at_ms=0, phase=Phase.SUCCEEDED, **fields):
+def finish(jobs, numbers, at_ms=0, phase=Phase.SUCCEEDED, result_offset=-1, is_revoked=False):
+    job = Job(remember_for_ms=DAY_MS, result_offset=result_offset)
+    rollback = RollbackDetails(is_revoked=is_revoked)
     for number in numbers:
-        jobs.add(Header(f"job-{number}", 0, phase=phase, closed_at_ms=at_ms, remember_for_ms=DAY_MS, **fields), at_ms)
+        jobs.add(
+            Header(f"job-{number}", 0, phase=phase, closed_at_ms=at_ms, job=job, rollback=rollback),
+            at_ms,
+        )
     return dict(jobs.changes())
 
 
@@ -67,7 +72,7 @@ def test_plain_workflows_do_not_displace_jobs():
     jobs = EndedJobs(1_000)
     changelog = finish(jobs, range(100))
     for number in range(100, 20_000):
-        jobs.add(Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, remember_for_ms=PLAIN_REMEMBERED_MS), 0)
+        jobs.add(Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, job=Job(remember_for_ms=PLAIN_REMEMBERED_MS)), 0)
     restored = restore(changelog | dict(jobs.changes()))
     assert endings(restored, [*range(100), 19_999]) == {Attempt.SUCCEEDED}
     assert endings(restored, [100]) == {None}
@@ -109,7 +114,8 @@ def run_hours(ids_max, hours, short_share=0.0):
     for number in range(hours * 4_000):
         at_ms, period_ms = number * 900, 7_200_000 if number % 10 < 10 * short_share else PLAIN_REMEMBERED_MS
         jobs.add(
-            Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, remember_for_ms=period_ms), at_ms
+            Header(f"job-{number}", 0, phase=Phase.SUCCEEDED, closed_at_ms=at_ms, job=Job(remember_for_ms=period_ms)),
+            at_ms,
         )
     return jobs
 

@@ -11,7 +11,8 @@ from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import Header, Step
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store.snapshots import SnapshotAssembler
 from amends.schemas.facts import Carry, Party, StepStatus, Timeout, UndoStatus, WorkflowEvent, WorkflowStatus
@@ -43,7 +44,9 @@ def carried(ledger: Ledger) -> list[Carry]:
 def content(workflow: Workflow) -> tuple[Header, list[Step]]:
     """All of the state but that it is carried."""
     header = workflow.header
-    return dataclasses.replace(header, carried_at_ms=0, carried_to=-1, folded_to=-1), workflow.steps
+    return dataclasses.replace(
+        header, applied_to=-1, replay=dataclasses.replace(header.replay, snapshot_at_ms=0, snapshot_to=-1)
+    ), workflow.steps
 
 
 def rebuilt(ledger: Ledger) -> Ledger:
@@ -72,7 +75,7 @@ def test_a_snapshot_does_not_change_live_state() -> None:
     [carry] = carried(ledger)
     ledger.append(carry)
     assert content(ledger.workflow) == before
-    assert ledger.workflow.header.carried_to == carry.folded_to
+    assert ledger.workflow.header.replay.snapshot_to == carry.folded_to
 
 
 def test_a_closed_workflow_gets_no_snapshot() -> None:

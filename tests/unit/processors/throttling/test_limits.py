@@ -600,7 +600,7 @@ def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_ea
         ledger.wait(2_000)
     undo = ledger.step("w.pay").undo
     assert undo is not None
-    assert (undo.spent, undo.state.value) == (3, "dead")
+    assert (undo.failures.counted, undo.state.value) == (3, "dead")
     assert len(ledger.of(DeadLetter)) >= 1
 
 

@@ -3,7 +3,7 @@
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Decision, Party, StepStatus, UndoStatus, WorkflowStatus
 from amends.schemas.rules.data_flow import RULES

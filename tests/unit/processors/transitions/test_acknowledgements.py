@@ -136,12 +136,12 @@ def test_unreadable_records_are_bounded_and_none_is_lost(ledger: Ledger) -> None
     ledger.start()
     offsets = [ledger.append(None, raw=b"junk", key=b"w") for _ in range(UNREAD_MAX + 3)]
     header = ledger.workflow.header
-    assert (len(header.unread), header.unread_beyond) == (UNREAD_MAX, 3)
+    assert (len(header.replay.unread), header.replay.unread_beyond) == (UNREAD_MAX, 3)
     for number, offset in enumerate(offsets):
         assert ledger.incidents() == {"unreadable": "OPEN"}, number
         ledger.append(Resolution("w", Decision.MARK_ABSENT, Party.PERSON, "ann", unread_offset=offset))
     assert ledger.incidents() == {"unreadable": "CLOSED"}
-    assert ledger.workflow.header.unread_beyond == 0
+    assert ledger.workflow.header.replay.unread_beyond == 0
 
 
 # --- a lane that is missing -------------------------------------------------------------------------------------------

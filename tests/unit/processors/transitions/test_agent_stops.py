@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.processors.model.state import STORED_TEXT_MAX
+from amends.processors.model.state.base import STORED_TEXT_MAX
 from amends.schemas.attributes.chats import FINISHES_CALLS, KEEPS_FINISHED
 from amends.schemas.attributes.jobs import RETRY_WITHIN
 from amends.schemas.attributes.workflows import PAUSED, RULES
@@ -20,14 +20,14 @@ def test_missed_heartbeats_are_not_blamed_on_the_previous_agents_interruption(fa
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=1_000, policy=policy))
     ledger.did("s", replace(contract_of("pay"), pivot=True))
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, error=Failure("SystemExit", "0")))
-    ledger.wait(20_000, until=lambda: ledger.workflow.header.is_vacant)
+    ledger.wait(20_000, until=lambda: ledger.workflow.header.lease.awaits_agent)
     assert "interrupted by SystemExit" in ledger.of(WorkflowEcho)[-1].story
 
     ledger.append(WorkflowEvent("w", 1, WorkflowStatus.STARTED, instance="next", attributes={"on_existing": "resume"}))
-    assert not ledger.workflow.header.is_vacant
+    assert not ledger.workflow.header.lease.awaits_agent
     if fails_over:
         ledger.crash()
-    ledger.wait(20_000, until=lambda: ledger.workflow.header.is_vacant)
+    ledger.wait(20_000, until=lambda: ledger.workflow.header.lease.awaits_agent)
     assert ledger.of(WorkflowEcho)[-1].story.startswith("waits for an agent: the agent went silent")
 
 

@@ -14,7 +14,7 @@ from tests.support.partition_ledger import Ledger, contract_of
 from tests.support.processed_ledger import ProcessedRuntime, processed_runtime
 from tests.support.shop_tools import wait_for
 
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.store import changelog
 from amends.processors.transitions.approvals import STATUS_APPROVALS_MAX
 from amends.producers import LeftOpen, ProducerSettings, Runtime, Succeeded, workflow

@@ -508,7 +508,7 @@ def test_an_unrelated_workflow_with_the_same_id_is_left_alone() -> None:
     made.starts["d"] = theirs
     made.add(WorkflowEvent("d", 0, WorkflowStatus.HEARTBEAT))
     made.settle()
-    assert held.header.folded_to > theirs  # facts that name no start are still its own
+    assert held.header.applied_to > theirs  # facts that name no start are still its own
 
 
 def test_a_child_resumed_in_its_parent_is_one_child() -> None:

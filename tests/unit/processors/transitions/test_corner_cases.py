@@ -14,7 +14,7 @@ from tests.support.partition_ledger import LEASE_MS, Entry, Ledger, contract_of
 
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.processors.runtime.owned_partition import OwnedPartition
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store.changelog import PARTITION_KEY
@@ -292,7 +292,7 @@ def test_a_deadline_holds_after_a_restart_during_a_long_idle_gap() -> None:
     ledger.append(start)
     ledger.crash()
     ledger.wait(1_000_000, step_ms=5_000)
-    assert "deadline" in ledger.workflow.header.rollback_reason
+    assert "deadline" in ledger.workflow.header.rollback.reason
 
 
 @pytest.mark.parametrize("kind", [TimeoutKind.DEADLINE, TimeoutKind.HEARTBEAT])
@@ -317,7 +317,7 @@ def test_a_record_from_the_future_does_not_keep_silent_agents_alive_for_ever() -
     ledger.now_ms = then_ms + 10
     ledger.report(WorkflowStatus.HEARTBEAT)
     ledger.wait(4 * LEASE_MS)
-    assert "silent" in ledger.workflow.header.rollback_reason
+    assert "silent" in ledger.workflow.header.rollback.reason
 
 
 def test_a_clock_that_goes_back_shortens_an_idle_gap_by_only_its_jump() -> None:
@@ -351,7 +351,7 @@ def test_a_clock_that_jumped_an_hour_ahead_and_back_stops_no_timer() -> None:
                 append(found, then_ms + passed_ms)
     workflow = cast("Partition", tenure.state_machine).workflow("w")
     assert workflow is not None
-    assert "silent" in workflow.header.rollback_reason
+    assert "silent" in workflow.header.rollback.reason
     assert proposals < 20
 
 

@@ -66,7 +66,7 @@ def test_an_unexecuted_resend_is_uncounted_once_however_often_it_is_reported() -
             fact = StepEvent("w", "keyed", attempt, 1, status, "keyed", writer=Party.COMPENSATOR)
             ledger.append(fact)
     ledger.append(StepEvent("w", "keyed", "c2", 1, StepStatus.NOT_EXECUTED, "keyed", writer=Party.COMPENSATOR))
-    assert ledger.step("keyed").resends == 1
+    assert ledger.step("keyed").reconciliation.resends == 1
 
 
 def test_an_unexecuted_resend_is_repeated_only_after_the_lane_has_drained() -> None:

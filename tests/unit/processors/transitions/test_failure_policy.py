@@ -85,7 +85,7 @@ def test_a_workflow_is_rolled_back_when_its_failed_calls_exceed_the_limit(ledger
     assert ledger.phase == "RUNNING"
     fails(ledger, "c")
     assert ledger.phase == "COMPENSATED"
-    assert "the limit of 2 failed calls was exceeded" in ledger.workflow.header.rollback_reason
+    assert "the limit of 2 failed calls was exceeded" in ledger.workflow.header.rollback.reason
 
 
 def test_a_tool_has_a_budget_of_its_own(ledger: Ledger) -> None:
@@ -94,7 +94,7 @@ def test_a_tool_has_a_budget_of_its_own(ledger: Ledger) -> None:
     fails(ledger, "b", BOOK)
     assert ledger.phase == "RUNNING"
     fails(ledger, "c", once)
-    assert "the limit of 0 failed calls of charge was exceeded" in ledger.workflow.header.rollback_reason
+    assert "the limit of 0 failed calls of charge was exceeded" in ledger.workflow.header.rollback.reason
 
 
 def test_a_new_epoch_has_a_new_budget(ledger: Ledger) -> None:
@@ -275,7 +275,7 @@ def test_a_tool_says_whether_its_calls_are_a_pivot(ledger: Ledger) -> None:
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS, policy=encode_policy(FINISH)))
     ledger.did("charge", dataclasses.replace(CHARGE, pivot=True))
     ledger.report(WorkflowStatus.FAILED)
-    assert ledger.workflow.header.is_vacant
+    assert ledger.workflow.header.lease.awaits_agent
 
 
 def test_a_call_that_the_failed_agent_still_had_in_flight_is_undone(ledger: Ledger) -> None:
@@ -289,12 +289,12 @@ def test_the_original_agent_may_itself_continue_past_the_pivot(ledger: Ledger) -
     begun(ledger, FINISH, deadline_ms=5_000)
     ledger.did("mail", MAIL)
     ledger.wait(6_000)
-    assert ledger.workflow.header.is_vacant
+    assert ledger.workflow.header.lease.awaits_agent
     ledger.report(WorkflowStatus.HEARTBEAT, epoch=1)  # its heart knows of the epoch before it does
-    assert ledger.workflow.header.is_vacant
+    assert ledger.workflow.header.lease.awaits_agent
     assert ledger.of(WorkflowEcho)[-1].vacant_since_ms > 0
     ledger.did("book", BOOK, epoch=1)
-    assert not ledger.workflow.header.is_vacant
+    assert not ledger.workflow.header.lease.awaits_agent
     assert ledger.of(WorkflowEcho)[-1].vacant_since_ms == 0, "people are told to begin a second agent"
     ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     before = len(ledger.entries)
@@ -306,8 +306,8 @@ def test_a_dead_successor_is_found_and_counts_as_an_attempt(ledger: Ledger) -> N
     past_pivot(ledger)
     ledger.report(WorkflowStatus.FAILED)
     ledger.start(on_existing="resume")
-    ledger.wait(LEASE_MS * 3, until=lambda: ledger.workflow.header.is_vacant)
-    assert ledger.workflow.header.finish_attempts == 2
+    ledger.wait(LEASE_MS * 3, until=lambda: ledger.workflow.header.lease.awaits_agent)
+    assert ledger.workflow.header.failures.finish_attempts == 2
     assert ledger.incidents() == {}
     ledger.start(on_existing="resume")
     ledger.report(WorkflowStatus.FAILED, epoch=2)
@@ -339,7 +339,7 @@ def test_a_deadline_past_the_pivot_gives_way_to_the_time_to_finish(ledger: Ledge
     begun(ledger, FINISH, deadline_ms=5_000)
     ledger.did("mail", MAIL)
     ledger.wait(6_000)
-    assert ledger.workflow.header.is_vacant
+    assert ledger.workflow.header.lease.awaits_agent
     epoch = ledger.workflow.header.epoch
     ledger.wait(LEASE_MS)
     assert ledger.workflow.header.epoch == epoch == 1

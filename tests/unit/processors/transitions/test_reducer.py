@@ -72,7 +72,7 @@ def test_a_silent_agents_workflow_is_rolled_back_within_two_leases_and_a_quarter
     assert ledger.phase == "RUNNING"
     ledger.wait(int(1.3 * LEASE_MS))
     assert ledger.phase == "TURNED"
-    assert "silent" in ledger.workflow.header.rollback_reason
+    assert "silent" in ledger.workflow.header.rollback.reason
 
 
 def test_a_rejected_start_does_not_keep_the_ids_dead_owner_alive() -> None:
@@ -340,7 +340,7 @@ def test_an_undo_whose_compensator_died_is_granted_again_after_its_lease() -> No
     ledger.report(WorkflowStatus.FAILED)
     ledger.undo("pay", UndoStatus.STARTED)
     ledger.wait(60_000, until=lambda: [("pay", 0, 1)] in ledger.commanded())
-    assert ledger.step("pay").undo.spent == 1  # type: ignore[union-attr]
+    assert ledger.step("pay").undo.failures.counted == 1  # type: ignore[union-attr]
 
 
 def test_an_outcome_from_a_non_owner_of_the_attempt_is_ignored() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
 
-from amends.processors.model.state import Header, StoredRollback
+from amends.processors.model.state.header import Header, RollbackDetails, StoredRollback
 from amends.processors.store.changelog import decode_header, encode_header
 from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import Phase, WorkflowEcho
@@ -40,7 +40,7 @@ def test_only_what_came_after_the_savepoint_is_undone(ledger: Ledger) -> None:
     ledger.wait(5_000)
     assert ledger.phase == "RUNNING"
     assert ledger.step("charge").undo is None
-    assert "back to savepoint 'paid'" in ledger.workflow.header.rollback_reason
+    assert "back to savepoint 'paid'" in ledger.workflow.header.rollback.reason
 
 
 def test_a_rollback_request_in_an_ended_epoch_gets_the_status_as_of_that_request(ledger: Ledger) -> None:
@@ -238,7 +238,7 @@ def test_a_savepoint_over_an_open_or_unknown_call_is_void_and_the_older_one_is_m
     ledger.ended("probed", StepStatus.SUCCEEDED)
     ledger.undo_to("booked")
     assert ledger.commanded() == [[("probed", 0, 0)]]
-    reason = ledger.workflow.header.rollback_reason
+    reason = ledger.workflow.header.rollback.reason
     assert "'booked' was taken while a call was open or unknown, so back to savepoint 'paid' before it" in reason
 
 
@@ -251,14 +251,14 @@ def test_a_void_savepoint_with_none_before_it_means_the_start(ledger: Ledger) ->
     ledger.undo_to("booked")
     assert ledger.phase == "RUNNING"
     assert ledger.commanded() == [[("book", 0, 0), ("charge", 0, 0)]]
-    assert "the start of the workflow" in ledger.workflow.header.rollback_reason
+    assert "the start of the workflow" in ledger.workflow.header.rollback.reason
 
 
 def test_a_savepoint_while_a_record_cannot_be_read_is_void(ledger: Ledger) -> None:
     ledger.start()
     ledger.append(None, raw=b"nonsense", key=b"w")
     ledger.savepoint("paid")
-    assert ledger.workflow.header.savepoints[-1].void
+    assert ledger.workflow.header.rollback.savepoints[-1].void
 
 
 def test_a_marked_call_that_is_still_unknown_does_not_void_a_savepoint(ledger: Ledger) -> None:
@@ -267,21 +267,21 @@ def test_a_marked_call_that_is_still_unknown_does_not_void_a_savepoint(ledger: L
     ledger.ended("probed", StepStatus.UNKNOWN)
     ledger.undo_to("paid")
     ledger.savepoint("again", epoch=1)
-    assert not ledger.workflow.header.savepoints[-1].void
+    assert not ledger.workflow.header.rollback.savepoints[-1].void
 
 
 def test_a_savepoint_of_an_ended_epoch_is_not_kept(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.savepoint("late", epoch=0)
-    assert [s.name for s in ledger.workflow.header.savepoints] == ["paid"]
+    assert [s.name for s in ledger.workflow.header.rollback.savepoints] == ["paid"]
 
 
 def test_savepoints_that_were_undone_are_gone(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.savepoint("booked")
     ledger.undo_to("paid")
-    assert [s.name for s in ledger.workflow.header.savepoints] == ["paid"]
+    assert [s.name for s in ledger.workflow.header.rollback.savepoints] == ["paid"]
 
 
 def test_a_request_of_an_ended_epoch_starts_no_rollback(ledger: Ledger) -> None:
@@ -295,7 +295,7 @@ def test_an_agent_that_names_an_unknown_savepoint_causes_a_full_rollback(ledger:
     paid_then_booked(ledger)
     ledger.undo_to("piad")
     assert ledger.phase == "TURNED"
-    assert "no savepoint 'piad' is known" in ledger.workflow.header.rollback_reason
+    assert "no savepoint 'piad' is known" in ledger.workflow.header.rollback.reason
 
 
 def test_an_operator_who_names_an_unknown_savepoint_undoes_nothing(ledger: Ledger) -> None:
@@ -427,7 +427,7 @@ def test_partial_rollbacks_are_bounded_and_the_last_is_a_full_one(ledger: Ledger
 
 
 def test_an_old_header_without_stored_rollbacks_means_a_full_rollback() -> None:
-    old = Header("w", 3, 1, Phase.TURNED, 1, rollback_at_ms=9, rollback_reason="the agent failed")
+    old = Header("w", 3, 1, Phase.TURNED, 1, rollback=RollbackDetails(at_ms=9, reason="the agent failed"))
     data = encode_header(old)
     assert decode_header(data).rollbacks == (StoredRollback(0, -1, 9, "the agent failed"),)
     assert decode_header(encode_header(Header("w", 3, 1, Phase.RUNNING))).rollbacks == ()
@@ -480,7 +480,7 @@ def test_the_status_names_the_range_of_each_rollback(ledger: Ledger) -> None:
     ledger.undo_to("paid")
     ledger.start(on_existing="resume")
     (turn,) = ledger.of(WorkflowEcho)[-1].turns
-    assert (turn.epoch, turn.offset) == (0, ledger.workflow.header.savepoints[0].offset)
+    assert (turn.epoch, turn.offset) == (0, ledger.workflow.header.rollback.savepoints[0].offset)
 
 
 def test_the_report_lists_only_the_steps_of_the_last_rollback(ledger: Ledger) -> None:

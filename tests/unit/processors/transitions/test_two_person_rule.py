@@ -17,7 +17,7 @@ from amends.console.decisions.approvals import (
 from amends.console.decisions.incidents import IncidentDecision, Refused, build_resolutions
 from amends.console.decisions.retry import build_retry_event, find_retryable_incidents
 from amends.console.decisions.rollback import OperatorRequest
-from amends.processors.model.state import UndoState
+from amends.processors.model.state.undo import UndoState
 from amends.processors.transitions.two_person_rule import UNCONFIRMED_MAX
 from amends.schemas.attributes.decisions import KIND
 from amends.schemas.commands import Incident, Phase

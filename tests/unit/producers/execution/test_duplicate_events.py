@@ -274,7 +274,15 @@ def stands(ledger: Ledger) -> tuple[object, ...]:
     """How it stands with the undo, whatever stands where."""
     undo = ledger.step("s").undo
     assert undo is not None
-    return undo.state, undo.generation, undo.attempt, undo.spent, undo.doubt, undo.version, ledger.incidents()
+    return (
+        undo.state,
+        undo.generation,
+        undo.attempt,
+        undo.failures.counted,
+        undo.doubt,
+        undo.version,
+        ledger.incidents(),
+    )
 
 
 ENDS = [status for status in UndoStatus if status is not UndoStatus.STARTED]
@@ -315,7 +323,7 @@ def test_a_probe_result_written_three_times_counts_once_against_its_budget(decis
         ledger.ended("s", StepStatus.UNKNOWN)
         ledger.report(WorkflowStatus.FAILED)
         ledger.resolve("s", decision, "p1", probe_number=0)
-        found.append((ledger.step("s").probes, ledger.phase, ledger.incidents()))
+        found.append((ledger.step("s").reconciliation.probes, ledger.phase, ledger.incidents()))
     assert found[0] == found[1]
 
 
@@ -329,5 +337,5 @@ def test_a_resend_written_three_times_counts_as_one_send() -> None:
         ledger.report(WorkflowStatus.FAILED)
         for status in (StepStatus.STARTED, StepStatus.UNKNOWN):
             ledger.append(StepEvent("w", "s", "c1", 1, status, "s", writer=Party.COMPENSATOR))
-        found.append((ledger.step("s").resends, len(ledger.step("s").attempts), ledger.incidents()))
+        found.append((ledger.step("s").reconciliation.resends, len(ledger.step("s").attempts), ledger.incidents()))
     assert found[0] == found[1] == (1, 2, {})

@@ -312,7 +312,7 @@ async def test_children_call_nothing_once_their_parent_rolls_back_and_are_undone
         await shipped
     waits = processed.ledger.partition.workflow("label")
     assert waits is not None
-    assert (waits.header.phase, waits.header.lease_ms) == (Phase.RUNNING, STOPPED_LEASE_MS)
+    assert (waits.header.phase, waits.header.lease.duration_ms) == (Phase.RUNNING, STOPPED_LEASE_MS)
     processed.ledger.compensate()
     assert (undone(processed), len(WORLD)) == (["2", "1"], 2)
     wait_for(lambda: not any(processed.ledger._listeners.values()))

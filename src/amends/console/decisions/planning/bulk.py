@@ -43,7 +43,9 @@ from amends.console.views.money import Money, add_money
 from amends.console.views.read_model import IncidentFilter, WorkflowFilter
 from amends.console.views.replay import index_open_incidents
 from amends.processors.model.edited_undos import find_share
-from amends.processors.model.state import ABSENT, CLOSED_UNDO, PRESENT, UNKNOWN, UndoState, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import ABSENT, PRESENT, UNKNOWN
+from amends.processors.model.state.undo import CLOSED_UNDO, UndoState
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.processors.steps.undo_attempts import ABANDONED_KINDS
@@ -312,8 +314,12 @@ def _advance_retry(member: BulkMember, incident: Incident, context: Context) -> 
     if undo.state in CLOSED_UNDO:
         return replace(member, state=MemberState.DONE, note="")
     if undo.state is UndoState.DEAD:
-        return replace(member, state=MemberState.FAILED, note=f"Failed again: {undo.last_error}")
-    note = f"Attempt {undo.spent} failed and will be repeated: {undo.last_error}" if undo.spent else ""
+        return replace(member, state=MemberState.FAILED, note=f"Failed again: {undo.failures.last_error}")
+    note = (
+        f"Attempt {undo.failures.counted} failed and will be repeated: {undo.failures.last_error}"
+        if undo.failures.counted
+        else ""
+    )
     return replace(member, state=MemberState.WRITTEN, note=note)
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 from amends.console.decisions.incidents import Refused
 from amends.console.decisions.planning.context import Context
 from amends.console.views.causes import CHILD_DECISIONS, find_awaited_child
-from amends.processors.model.state import CLOSED_UNDO, Header
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.transitions.parent_side import CHILD_WAITS, step_id_of
 from amends.schemas.commands import Incident, IncidentState, Phase
 from amends.schemas.keys import incident_id
@@ -59,7 +60,7 @@ def find_deciding_ancestor(header: Header, context: Context) -> str:
         if parent is None:
             break
         for step in filter(None, map(parent.find, step_ids)):
-            if step.undo is not None and step.undo.state in CLOSED_UNDO and step.undo.pending_by:
+            if step.undo is not None and step.undo.state in CLOSED_UNDO and step.undo.decision.pending_by:
                 return link.parent_id
         header = parent.header
     return ""

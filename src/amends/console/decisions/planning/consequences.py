@@ -6,7 +6,7 @@ from amends.console.decisions.model import Action
 from amends.console.decisions.planning.action_table import ACTIONS
 from amends.console.decisions.planning.context import Context
 from amends.processors.model.edited_undos import describe_edit
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract
 from amends.schemas.rules.amounts import money_of
@@ -29,7 +29,7 @@ def find_edited_step(action: Action, incident: Incident, context: Context) -> tu
     step = history.step(incident.step_id)
     if step is None or history.workflow is None:
         return None
-    if step.undo is None or not step.undo.edited_arguments:
+    if step.undo is None or not step.undo.edit.arguments:
         return None
     return step, history.workflow.contract_of(step)
 

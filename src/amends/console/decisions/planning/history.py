@@ -13,7 +13,8 @@ from amends.console.views import decision_outcomes
 from amends.console.views.replay import IncidentKey, index_open_incidents, replay_entries
 from amends.console.views.steps import LedgerEntry
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step, StoredIncident
+from amends.processors.model.state.base import StoredIncident
+from amends.processors.model.state.step import Step
 from amends.schemas.commands import Incident, WorkflowEcho
 from amends.schemas.facts import Party, Resolution, WorkflowEvent
 from amends.schemas.rules.operator_actions import Action, action_of

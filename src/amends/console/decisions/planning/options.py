@@ -23,7 +23,7 @@ from amends.console.decisions.planning.step_plans import STEP_ACTIONS, find_wait
 from amends.console.decisions.retry import find_retryable_incidents
 from amends.console.views.undo_arguments import explain_references
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output.summaries import describe_values, find_sent_key, list_lost_values
 from amends.processors.steps.undo_attempts import shows_whether_undone

@@ -9,7 +9,8 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.model import Outcome
 from amends.console.decisions.planning.history import Effect, RecordedDecision, RunHistory
 from amends.console.views.times import format_timestamp
-from amends.processors.model.state import ClosedBy, Step, UndoState
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import ClosedBy, UndoState
 from amends.schemas.commands import Incident
 from amends.schemas.facts import UNKNOWN_OFFSET, Resolution, WorkflowEvent
 from amends.schemas.rules.operator_actions import action_name

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from amends.console.decisions.planning.child_workflows import find_deciding_ancestor
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RunHistory
-from amends.processors.model.state import Undo
+from amends.processors.model.state.undo import Undo
 from amends.processors.steps.undo_attempts import UNDO_FAILED, can_be_tried_again
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Idempotency
@@ -56,13 +56,13 @@ def find_retry_risk(incident: Incident, context: Context) -> Risk:
     if workflow is None or step is None or step.undo is None or stored is None or contract is None:
         return _warn_of_repeat("The ledger no longer shows whether an earlier attempt took effect")
     undo = step.undo
-    if workflow.header.unread:
+    if workflow.header.replay.unread:
         return _warn_of_repeat("An unreadable record of this workflow may report that the undo succeeded")
     if ancestor := find_deciding_ancestor(workflow.header, context):
         return _warn_of_repeat(
             f"An operator has closed this rollback in {ancestor!r} and may have reverted the call by hand"
         )
-    if incident.kind == UNDO_FAILED and undo.is_held_back:
+    if incident.kind == UNDO_FAILED and undo.failures.is_held_back:
         return Risk(f"amends held this undo back: {stored.reason}. A retry runs it anyway.", frozenset({HELD_BACK}))
     is_untracked = incident.kind == "window_closed" and any(attempt == undo.attempt for attempt, _ in undo.started)
     if not (undo.doubt or is_untracked):

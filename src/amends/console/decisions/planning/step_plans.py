@@ -8,7 +8,8 @@ from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RecordedDecision, RunHistory
 from amends.console.decisions.planning.plan import Conflict, Plan, warn_of_attempt
 from amends.console.decisions.planning.workflow_plans import checksum, find_run
-from amends.processors.model.state import UNDO_DUE, UNDO_OPEN, UNKNOWN, Step
+from amends.processors.model.state.step import UNKNOWN, Step
+from amends.processors.model.state.undo import UNDO_DUE, UNDO_OPEN
 from amends.processors.model.step_queries import call_status
 from amends.processors.output.summaries import describe_kept
 from amends.processors.steps.undo_attempts import with_undo_due
@@ -34,7 +35,9 @@ def find_waiting_steps(action: Action, history: RunHistory) -> list[Step]:
             is_awaited = is_outstanding or workflow.needs_outcome(step)
             is_waiting = is_awaited and step.undo is None and call_status(step) is UNKNOWN
         else:
-            is_undecided = step.undo is None or (step.undo.state in (UNDO_DUE, UNDO_OPEN) and not step.undo.pending)
+            is_undecided = step.undo is None or (
+                step.undo.state in (UNDO_DUE, UNDO_OPEN) and not step.undo.decision.pending
+            )
             is_waiting = is_outstanding and is_undecided
         if is_waiting:
             found.append(step)

@@ -22,7 +22,8 @@ from amends.console.decisions.rollback import (
     target_from_status,
 )
 from amends.console.views.times import format_timestamp
-from amends.processors.model.state import CallStatus, Step, UndoState
+from amends.processors.model.state.step import CallStatus, Step
+from amends.processors.model.state.undo import UndoState
 from amends.processors.model.step_queries import call_status
 from amends.processors.steps.operator_decisions import why_not_retry_now
 from amends.processors.transitions.parent_side import CHILD_WAITS

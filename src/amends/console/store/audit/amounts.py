@@ -11,7 +11,7 @@ from amends.console.views.effects.footprint import has_remaining_effect
 from amends.console.views.money import Money
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import find_amount_sent, find_share
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.facts import Decision, Fact, Resolution
 
 

@@ -22,18 +22,10 @@ from amends.console.views.effects.footprint import has_remaining_effect, is_at_r
 from amends.processors.aggregate.covered_steps import may_cover
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import find_share
-from amends.processors.model.state import (
-    ABSENT,
-    CLOSED_UNDO,
-    PRESENT,
-    UNDONE,
-    ClosedBy,
-    Header,
-    Step,
-    Undo,
-    UndoState,
-    truncate_text,
-)
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import ABSENT, PRESENT, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDONE, ClosedBy, Undo, UndoState
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.transitions.child_side import CHILD_GONE, SHARED_WORK
 from amends.schemas.attributes.decisions import KIND
@@ -133,7 +125,7 @@ class ResultTracker:
             self.results += _divide(
                 now, step, _build(now, step, result, is_restored=is_restored, is_timed=before is None)
             )
-        if undo.pending_by:
+        if undo.decision.pending_by:
             header = now.workflow.header
             decision = "mark_undone" if undo.state is UNDONE else "accept_loss"
             applied = decision if undo.closed_by is ClosedBy.OPERATOR else ""
@@ -195,7 +187,7 @@ def may_have_results(workflow: Workflow) -> bool:
 def judge_undo(workflow: Workflow, step: Step, undo: Undo) -> Result:
     """Return the result of a closed undo."""
     status = call_status(step)
-    is_untried_loss = undo.was_lost and not (undo.pending_by or undo.started)
+    is_untried_loss = undo.was_lost and not (undo.decision.pending_by or undo.started)
     if status is ABSENT or step.origin is Origin.EXISTED or is_untried_loss:
         return Result.WITHDRAWN
     if find_open_incident(step.incidents, _CONTRADICTION) is not None:
@@ -205,7 +197,9 @@ def judge_undo(workflow: Workflow, step: Step, undo: Undo) -> Result:
     if undo.state is UndoState.NOTHING:
         if not undo.started:
             return Result.WITHDRAWN
-        return Result.UNCONFIRMED if undo.doubt and undo.spent else Result.NOTHING_TO_UNDO  # after a lost answer
+        return (
+            Result.UNCONFIRMED if undo.doubt and undo.failures.counted else Result.NOTHING_TO_UNDO
+        )  # after a lost answer
     if any(each.kind == _CONTRADICTION and each.opened_offset > undo.over_offset for each in step.incidents):
         return Result.UNCONFIRMED
     share = find_share(step, workflow.contract_of(step))
@@ -244,7 +238,7 @@ def _build(
     money = step.amount
     began_ms = find_marked_at_ms(header, step)
     is_timed = is_timed and result is Result.RECOVERED and step.number in now.workflow.marked and not is_restored
-    is_shared = step.shared_key and bool(step.generated_id) and not effect
+    is_shared = step.duplicates.shared_key and bool(step.generated_id) and not effect
     inherits_agent = header.parent_link is not None and not header.agent_id
     return ResultEntry(
         identity=name_effect(header, step, effect or (undo.floor if undo else 0)),
@@ -256,7 +250,7 @@ def _build(
         tool="" if step.child is not None else truncate_text(step.tool_name),
         amount=None if money is None else f"{money.amount.copy_abs():f}",
         currency=None if money is None else money.currency,
-        took_ms=max(0, now.at_ms - began_ms) if is_timed and undo and not undo.by_agent_at_ms else None,
+        took_ms=max(0, now.at_ms - began_ms) if is_timed and undo and not undo.overlap.by_agent_at_ms else None,
         shared_effect=_name((step.tool_name, step.generated_id, step.undo_arguments)) if is_shared else "",
         child=format_parent_term(header.workflow_id, header.started_offset) if inherits_agent else "",
     )
@@ -264,7 +258,7 @@ def _build(
 
 def _divide(now: Moment, step: Step, entry: ResultEntry) -> list[ResultEntry]:
     """Return an undo's result as the part that an operator's edit has sent, and the part that remains in effect."""
-    if step.undo is None or not step.undo.edited_arguments:
+    if step.undo is None or not step.undo.edit.arguments:
         return [entry]
     entry = replace(entry, version=entry.version + 1)  # it replaces the undivided entry of an older console
     share = find_share(step, now.workflow.contract_of(step))

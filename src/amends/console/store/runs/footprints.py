@@ -22,7 +22,7 @@ from amends.console.views.effects.footprint import Footprint, RunId, RunTree, wa
 from amends.console.views.replay import StoredRecord
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.state import truncate_text
+from amends.processors.model.state.base import truncate_text
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Fact
 

@@ -11,7 +11,7 @@ import re
 import unicodedata
 from collections.abc import Iterable
 
-from amends.processors.model.state import truncate_text
+from amends.processors.model.state.base import truncate_text
 from amends.schemas.attributes.incidents import REQUESTED_BY
 from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
 

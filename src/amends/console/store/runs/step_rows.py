@@ -12,7 +12,9 @@ from amends.console.views.effects.footprint import is_at_risk
 from amends.console.views.replay import WorkflowReplay
 from amends.console.views.waits import find_next_retry_ms
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_UNDO, Header, Step
+from amends.processors.model.state.header import Header
+from amends.processors.model.state.step import Step
+from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.output.summaries import find_awaited_step
 from amends.schemas.contract import lane_of
@@ -68,7 +70,7 @@ def build_step_row(replay: WorkflowReplay, workflow: Workflow, step: Step) -> St
         since_ms=find_marked_at_ms(header, step),
         retry_at_ms=_storable(find_next_retry_ms(step)),
         closes_at_ms=_storable(closes_at_ms(step, contract)) if at_risk else None,
-        error="" if undo is None else undo.last_error,
+        error="" if undo is None else undo.failures.last_error,
     )
 
 

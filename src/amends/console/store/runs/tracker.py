@@ -30,7 +30,9 @@ from amends.console.views.replay import WorkflowReplay
 from amends.console.views.row_counts import RowCounts, read_row_claims, read_row_counts
 from amends.console.views.run_detail import RESOURCES_MAX, CallSummary
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state import CLOSED_PHASES, Step, StopKind, truncate_text
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.header import CLOSED_PHASES, StopKind
+from amends.processors.model.state.step import Step
 from amends.processors.output.summaries import describe_share
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.attributes.workflows import RULES
@@ -202,20 +204,20 @@ class RunTracker:
             sort,
             phase=header.phase.value,
             is_open=is_open(workflow),
-            is_vacant=header.is_vacant,
+            is_vacant=header.lease.awaits_agent,
             agent=header.agent_id,
             tenant=tenant,
             started_at_ms=header.started_at_ms,
         )
         releases = replay.releases(workflow)
-        indexed = state, header.resumptions, releases, header.interruption
+        indexed = state, header.lease.resumptions, releases, header.chat.interruption
         rows = batch.moved_runs
         if indexed != self._state:
             self._state = indexed
             rows = batch.changed_runs
-            self.terms += [("tenant", tenant), ("agent", header.agent_id), (INTERRUPTION, header.interruption)]
+            self.terms += [("tenant", tenant), ("agent", header.agent_id), (INTERRUPTION, header.chat.interruption)]
             self.terms += (("release", release) for release in releases)
-            self.terms += (("agent", agent) for agent, _ in header.resumptions)
+            self.terms += (("agent", agent) for agent, _ in header.lease.resumptions)
             if (link := header.parent_link) is not None:
                 self.terms.append((PARENT, format_parent_term(link.parent_id, link.parent_offset)))
         row = state._replace(
@@ -226,7 +228,7 @@ class RunTracker:
             reason=header.latest_reason,
         )
         (rows if was_stored else batch.new_runs).append(row)
-        if header.stop is not None and header.stop.kind is StopKind.PAUSE:
+        if header.lease.stop is not None and header.lease.stop.kind is StopKind.PAUSE:
             batch.paused_runs.append((replay.workflow_id, self.run, offset))
         if self.terms:
             terms = batch.terms if was_stored else batch.new_terms
@@ -289,7 +291,7 @@ class RunTracker:
         if workflow is None or self._is_exceptional or workflow.header.phase is Phase.NONE:
             return True
         header = workflow.header
-        return bool(header.incidents or header.unread or header.is_reviewing or workflow.with_incidents)
+        return bool(header.incidents or header.replay.unread or header.is_reviewing or workflow.with_incidents)
 
     def list_calls(self, replay: WorkflowReplay, workflow: Workflow) -> tuple[CallSummary, ...]:
         return tuple(

@@ -32,7 +32,7 @@ from collections.abc import Collection, Iterable, Sequence
 
 from amends.console.views.row_counts import RowCounts
 from amends.processors.model.same_record import as_resources, named_records, record_address, record_keys
-from amends.processors.model.state import DataFlow, Step
+from amends.processors.model.state.step import DataFlow, Step
 from amends.schemas.contract import PLAIN, Contract, Effect, is_restorable, lane_of
 from amends.schemas.facts import Origin
 from amends.schemas.rules.data_flow import UNKNOWN_ID, VALUE, id_digest, newly_made

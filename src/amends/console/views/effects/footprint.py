@@ -26,16 +26,9 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.edited_undos import Share, find_share
 from amends.processors.model.same_record import record_address
-from amends.processors.model.state import (
-    ABSENT,
-    CLOSED_UNDO,
-    NO_EFFECT,
-    UNDO_NOTHING,
-    UNDONE,
-    ClosedBy,
-    Step,
-    truncate_text,
-)
+from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.step import ABSENT, NO_EFFECT, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_NOTHING, UNDONE, ClosedBy
 from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings
 from amends.processors.transitions.child_side import waits_for_operator
 from amends.schemas.commands import Phase
@@ -201,7 +194,7 @@ def build_footprint(
         calls += _divide(call, find_share(step, contract))
     link = header.parent_link
     return Footprint(
-        phase=Phase.NONE if link is not None and link.unborn else header.phase,
+        phase=Phase.NONE if link is not None and link.is_placeholder else header.phase,
         is_rolled_back=any(rollback.is_whole for rollback in header.rollbacks),
         is_compensating=workflow.is_compensating and not header.observe,
         needs_operator=header.phase is Phase.TURNED and waits_for_operator(workflow),

@@ -20,17 +20,9 @@ from amends.console.views.effects.claims import ROW, list_written, sets_value
 from amends.console.views.effects.written_values import WrittenValues, list_values
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import RecordName, declared_resources, name_of, name_record, record_keys
-from amends.processors.model.state import (
-    CLOSED_UNDO,
-    PRESENT,
-    TURNED_PHASES,
-    UNDO_DEAD,
-    UNDONE,
-    ClosedBy,
-    Step,
-    Undo,
-    UndoState,
-)
+from amends.processors.model.state.header import TURNED_PHASES
+from amends.processors.model.state.step import PRESENT, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDONE, ClosedBy, Undo, UndoState
 from amends.processors.model.step_queries import call_status
 from amends.schemas.contract import PLAIN, Contract, is_restorable
 from amends.schemas.facts import Origin
@@ -84,7 +76,7 @@ def list_kept(step: Step, contract: Contract | None, facts: StepFacts) -> Writes
     ended_ms = _find_end_ms(step, facts)
     effect, is_exact = _name_effect(step)
     if step.origin is Origin.EXISTED or (is_exact and step.origin is not Origin.OWN):
-        is_replay = is_exact and step.shared_key  # which can report an effect that is already gone
+        is_replay = is_exact and step.duplicates.shared_key  # which can report an effect that is already gone
         yield LastingWrite(effect, EFFECT, 0 if is_replay else step.first_at_ms, ended_ms)
     if (values := facts.values) and contract and is_restorable(contract) and step.origin is not Origin.EXISTED:
         relied_on, _ = list_values(step, contract, values)
@@ -127,7 +119,7 @@ def _list_restores(step: Step, undo: Undo, contract: Contract, facts: StepFacts,
     restored = f"restored {scope}"
     raced = f"raced {scope}"
     unchecked = f"unchecked {scope}"  # If both undos compare and find their values, the calls wrote different fields.
-    has_compared = contract.restores != PLAIN and not undo.forced
+    has_compared = contract.restores != PLAIN and not undo.decision.forced
     has_written = undo.state is UNDONE
     is_identified = record.ids != step.tool_name
     if is_identified and sets_value(step, contract) and call_status(step) is PRESENT:
@@ -164,7 +156,9 @@ def _name_effect(step: Step) -> tuple[RecordName, bool]:
     target = b""
     if step.generated_id:
         target = step.generated_id.encode() + (step.undo_arguments or b"")
-    elif step.shared_key and step.call_id.startswith("key-"):  # a digest of the request and its idempotency key
+    elif step.duplicates.shared_key and step.call_id.startswith(
+        "key-"
+    ):  # a digest of the request and its idempotency key
         target = step.call_id.encode()
     name = digest(f"{step.tool_name}\n".encode() + (target or step.call_digest.encode()))
     return RecordName(name), bool(target)

@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from amends.console.views.effects.claims import sets_value
 from amends.processors.model.same_record import name_of
-from amends.processors.model.state import Step
+from amends.processors.model.state.step import Step
 from amends.schemas.contract import COMPARE, PLAIN, Contract
 from amends.schemas.facts import StepEvent
 from amends.schemas.keys import digest

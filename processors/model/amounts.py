@@ -1,20 +1,14 @@
-"""Update a step's notes and its amount."""
+"""Store a step's amount, and describe it in the attributes of incidents and dead letters."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any
 
-from amends.processors.model.state import Step, replace
+from amends.processors.model.state.step import Step
+from amends.schemas._record import replace
 from amends.schemas.attributes.incidents import RECORDS
 from amends.schemas.rules.amounts import money_attributes, money_of
-
-
-def with_notes(step: Step, **changes: Any) -> Step:
-    """Return the step with these fields of its `Notes` replaced, or the same step if they have those values."""
-    notes = step.notes._replace(**changes)
-    return step if notes == step.notes else replace(step, notes=notes)
 
 
 def with_amount(step: Step, attributes: Mapping[str, str]) -> Step:
