@@ -77,9 +77,7 @@ def _is_resolved_soon(workflow: Workflow, step: Step) -> bool:
         return step.undo.state is not UNDO_DEAD and step.undo.attempt == 0
     # A probe that has met an outage is not counted among the step's probes.
     is_down = step.outage.overdue_at_ms > 0 and workflow.header.finishes_calls
-    has_tried = (
-        step.reconciliation.resends > 0 or step.reconciliation.probes > step.reconciliation.probes_before or is_down
-    )
+    has_tried = step.reconciliation.resends > 0 or step.reconciliation.counted_probes > 0 or is_down
     is_marked = step.number in workflow.marked
     stage = next_reconciliation_stage(
         step, call_status(step), contract, marked=is_marked, now_ms=step.reconciliation.reply_at_ms

@@ -47,7 +47,7 @@ def can_be_closed(workflow: WorkflowView, step: Step) -> bool:
     """Whether the step took effect, has no open attempt, and has no undo that is running or closed."""
     if outstanding_status(step, workflow.contract_of(step)) is not CallStatus.PRESENT or has_open_attempt(step):
         return False
-    return step.undo is None or step.undo.state in (UndoState.DUE, UndoState.DEAD)
+    return step.undo_state in (None, UndoState.DUE, UndoState.DEAD)
 
 
 def is_being_reconciled(workflow: WorkflowView, call: Step, step: Step) -> bool:

@@ -53,6 +53,7 @@ from amends.processors.model.step_queries import (
     is_covered,
     may_still_land,
     settles_at_ms,
+    undo_terms_of,
 )
 from amends.processors.steps import undo_attempts
 from amends.schemas._record import replace
@@ -250,7 +251,7 @@ def may_be_undone_late(workflow: WorkflowView, step: Step, contract: Contract | 
     Suppose that an agent's refund times out, and its probe finds nothing. If amends refunded now, and the service then
     carried out the first request, the customer would be paid twice. Neither a key nor `verify` prevents that.
     """
-    terms = None if contract is None else contract.undo
+    terms = undo_terms_of(contract)
     if step.undo is None or terms is None or terms.idempotency is Idempotency.NATURAL:
         return False
     for target in (step, *may_cover(workflow, step)):

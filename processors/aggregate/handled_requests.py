@@ -14,7 +14,7 @@ from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.retried_calls import later_equal_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.step import ABSENT, PRESENT, Step
-from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.processors.model.step_queries import call_status, find_open_incident, names_of_tries
 from amends.processors.steps.call_attempts import without_incident
 from amends.schemas.facts import Origin
 from amends.schemas.keys import retried_step
@@ -42,7 +42,7 @@ def review(workflow: Workflow, offset: int, at_ms: int) -> bool:
 
 def _is_answered_for(workflow: Workflow, step: Step) -> bool:
     """Whether a retry gave the program this effect after all, or has a `duplicate_effect` incident that names it."""
-    tries = {step.step_id, *(retried_step(attempt.name) for attempt in step.attempts)} - {""}
+    tries = names_of_tries(step)
     return abandoned_steps.is_set_again(workflow, step) or any(
         other.origin is Origin.EXISTED or any(retried_step(attempt.name) in tries for attempt in other.attempts)
         for other in later_equal_calls(workflow, step)

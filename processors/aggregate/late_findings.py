@@ -21,10 +21,11 @@ from __future__ import annotations
 from amends.processors.aggregate import retried_calls
 from amends.processors.aggregate.safeguards.overwrites import find_masking_write
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.messages import has_error
 from amends.processors.model.same_record import may_be_same_record, named_records
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.step import ABSENT, DEFAULT_SETTLE_MS, PRESENT, Step
-from amends.processors.model.step_queries import call_status, is_provisional
+from amends.processors.model.step_queries import call_status, is_provisional, last_ended_at_ms
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
 from amends.schemas._record import replace
 from amends.schemas.attributes.undos import HAS_KEY, IN_ORDER, PROVISIONAL, UNAVAILABLE
@@ -73,7 +74,7 @@ def apply_unchanged(step: Step, finding: str, offset: int) -> Step:
         return replace(step, outcome_offset=offset)
     if call_status(step) is not ABSENT or step.outcome_offset != NOWHERE:  # a duplicate must not restart the rechecks
         return step
-    ended_ms = max(attempt.ended_at_ms for attempt in step.attempts)
+    ended_ms = last_ended_at_ms(step)
     return replace(
         step,
         outcome_offset=offset,
@@ -109,7 +110,7 @@ def _may_be_next_try(workflow: Workflow, step: Step, present: Resolution, at_ms:
 
 def next_recheck_ms(step: Step, at_ms: int, answer: Resolution | None = None) -> int:
     """Return when to look again after an answer that has not found the call's effect, or 0 after the last look."""
-    ended_ms = max(attempt.ended_at_ms for attempt in step.attempts)
+    ended_ms = last_ended_at_ms(step)
     waited_ms = at_ms - ended_ms
     if answer is not None and answer.decision is Decision.UNKNOWN:
         retry_at_ms = step.reconciliation.probed_at_ms + waited_ms // 2  # this includes a Retry-After
@@ -123,7 +124,7 @@ def next_recheck_ms(step: Step, at_ms: int, answer: Resolution | None = None) ->
 def _schedule_recheck(workflow: Workflow, step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return an absent step with the time of its next recheck, or with an incident if the last one leaves a doubt."""
     finished = step.with_reconciliation(recheck_at_ms=0)
-    if answer.error is not None and answer.error.type == CHANGED_SINCE:
+    if has_error(answer, CHANGED_SINCE):
         return _report_change(workflow, finished, offset, at_ms)
     if recheck_at_ms := next_recheck_ms(step, at_ms, answer):
         return step.with_reconciliation(recheck_at_ms=recheck_at_ms)
@@ -148,7 +149,7 @@ def _can_hide_duplicate(workflow: Workflow, step: Step) -> bool:
         return False
     if named_records(step):  # setting a record's values twice is harmless
         return False
-    settled_ms = max(attempt.ended_at_ms for attempt in step.attempts) + contract.call.settle_ms
+    settled_ms = last_ended_at_ms(step) + contract.call.settle_ms
     if any(retry.first_at_ms < settled_ms for retry in retried_calls.later_equal_calls(workflow, step)):
         return True
     # A contract does not record whether `settles_in` was declared, so a default value counts as undeclared.

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.messages import has_error
 from amends.processors.model.same_record import may_be_same_record
 from amends.processors.model.state.step import ABSENT, PRESENT, Step
 from amends.processors.model.state.undo import UNDO_NOTHING, UNDONE
@@ -24,7 +25,7 @@ def discount_later_runs(workflow: Workflow, answer: Resolution, later_runs: Iter
     """Return a probe's answer as a provisional `absent`, if it is a recheck's and a later run explains its finding."""
     step = workflow.find(answer.step_id or "")
     contract = None if step is None else workflow.contract_of(step)
-    has_changed = answer.error is not None and answer.error.type == CHANGED_SINCE
+    has_changed = has_error(answer, CHANGED_SINCE)
     is_finding = has_changed or answer.decision is Decision.PRESENT
     if step is None or contract is None or not is_finding or not find_recheck_ms(step):
         return answer

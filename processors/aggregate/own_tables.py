@@ -40,7 +40,7 @@ def report_late_commit(workflow: Workflow, step_id: str, offset: int, at_ms: int
     the broker's could tell them apart, but would hide rows whenever the agent's clock is behind.
     """
     step = workflow.find(step_id)
-    if step is not None and step.undo is not None and step.undo.state in CLOSED_UNDO:
+    if step is not None and step.undo_state in CLOSED_UNDO:
         reason = f"{step.tool_name} may have been undone before its transaction was committed. If so, the undo could "
         reason += "not see its rows. Correct any rows that it, or another undone call, has left"
         workflow.with_incident(KIND, truncate_text(reason), offset, at_ms)

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate.late_findings import next_recheck_ms
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.messages import has_error
 from amends.processors.model.same_record import may_be_same_record
 from amends.processors.model.state.step import ABSENT, ATTEMPT_UNKNOWN, PRESENT, WITHOUT_EFFECT, Step
 from amends.processors.model.state.undo import UNDO_NOTHING, UNDONE
@@ -31,7 +32,7 @@ def may_land_after_undo(step: Step, contract: Contract) -> bool:
     sent = [attempt for attempt in step.attempts if attempt.state not in WITHOUT_EFFECT]
     if not any(attempt.state is ATTEMPT_UNKNOWN for attempt in sent):
         return False
-    was_restored = contract.restores == COMPARE and step.undo is not None and step.undo.state is UNDONE
+    was_restored = contract.restores == COMPARE and step.undo_state is UNDONE
     has_landed = call_status(step) is PRESENT or was_restored
     lands_once = len(sent) == 1 or contract.call.idempotency is not Idempotency.NATURAL  # other tries share a key
     return not (has_landed and lands_once)
@@ -68,7 +69,7 @@ def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int
     if undo is None or not undo.recheck_at_ms or answer.probe_number != step.reconciliation.probes:
         return step  # the answer to a repeated command
     step = apply_evidence(step, answer, offset, at_ms)
-    has_changed = answer.error is not None and answer.error.type == CHANGED_SINCE
+    has_changed = has_error(answer, CHANGED_SINCE)
     if has_changed and _is_explained(workflow, step, answer):  # that explanation may be undone before the next look
         return replace(step, undo=replace(undo, recheck_at_ms=next_recheck_ms(step, at_ms)))
     recheck_at_ms = 0 if has_changed else next_recheck_ms(step, at_ms, answer)
@@ -90,7 +91,7 @@ def _is_explained(workflow: Workflow, step: Step, answer: Resolution) -> bool:
     contract = workflow.contract_of(step)
     is_own_effect = answer.origin is Origin.OWN  # the call's very effect was found, and not just another value
     for other in workflow.steps:
-        is_undone = other.undo is not None and other.undo.state in (UNDONE, UNDO_NOTHING)
+        is_undone = other.undo_state in (UNDONE, UNDO_NOTHING)
         is_kept_later = other.number > step.number and not is_undone and call_status(other) is not ABSENT
         if is_kept_later and other.call_digest == step.call_digest:
             return True

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from amends.schemas._record import Record
+from amends.schemas.facts import Resolution, StepEvent, UndoEvent
 
 Headers = Sequence[tuple[str, bytes]]
+StateRecord = tuple[bytes, bytes | None]
+"""A changelog record's key and value. None deletes the key."""
+OutputName = tuple[object, ...]
+"""What identifies a command or a Timeout among those of its workflow."""
+RepeatTimes = Mapping[OutputName, int]
+"""When each command or Timeout that has been sent is due to be sent again."""
 
 
 class LedgerRecord(Protocol):
@@ -39,3 +46,7 @@ class OutputRecord(Record, gc=False):
     partition: int | None = None
     headers: Headers = ()
     may_wait: bool = False  # it may be delayed, and replaced by a later record with its key (`output.held_records`)
+
+
+def has_error(event: StepEvent | UndoEvent | Resolution, error_type: str) -> bool:
+    return event.error is not None and event.error.type == error_type

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.processors.model.edited_undos import describe_rest
-from amends.processors.model.state.base import NOWHERE, StoredIncident
+from amends.processors.model.state.base import NOWHERE, Incidents, StoredIncident
 from amends.processors.model.state.header import Header, StoredRollback
 from amends.processors.model.state.step import (
     ABSENT,
@@ -26,6 +26,7 @@ from amends.processors.model.state.step import (
 from amends.processors.model.state.undo import BLANK_UNDO, CLOSED_UNDO, UNDO_NOTHING, UNDO_OPEN, UNDONE, Undo
 from amends.schemas.contract import COMPARE, CallTerms, Contract, Idempotency, UndoTerms, does_calls_later
 from amends.schemas.facts import Origin
+from amends.schemas.keys import retried_step
 
 _EXISTED = Origin.EXISTED
 
@@ -115,6 +116,19 @@ def intent_offset(step: Step) -> int:
     the first send's effect.
     """
     return step.first_offset if len(step.attempts) == 1 else min(first_sent(step), step.first_offset)
+
+
+def last_ended_at_ms(step: Step) -> int:
+    return max(attempt.ended_at_ms for attempt in step.attempts)
+
+
+def names_of_tries(step: Step) -> set[str]:
+    """Return the ids of a step and of the earlier steps that it retries."""
+    return {step.step_id, *(retried_step(attempt.name) for attempt in step.attempts)} - {""}
+
+
+def undo_terms_of(contract: Contract | None) -> UndoTerms | None:
+    return None if contract is None else contract.undo
 
 
 def is_covered(attempt: Attempt, undo: Undo) -> bool:
@@ -265,7 +279,7 @@ def is_key_remembered(terms: CallTerms | UndoTerms, first_at_ms: int, now_ms: in
     return terms.idempotency is Idempotency.KEY and (reusable_ms is None or now_ms < first_at_ms + reusable_ms)
 
 
-def find_open_incident(incidents: tuple[StoredIncident, ...], kind: str) -> StoredIncident | None:
+def find_open_incident(incidents: Incidents, kind: str) -> StoredIncident | None:
     for incident in incidents:
         if incident.kind == kind and incident.closed_at_ms is None:
             return incident

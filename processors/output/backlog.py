@@ -129,7 +129,7 @@ def _list_items(workflow: Workflow) -> Iterator[tuple[Group, int]]:
         at_ms = incident.opened_at_ms
         tool = "" if step is None or step.child is not None else step.tool_name  # a child's step is named by its id
         yield Group(Item.INCIDENT, lane, incident.kind, tool), at_ms
-        is_dead = step is not None and step.undo is not None and step.undo.state is UNDO_DEAD
+        is_dead = step is not None and step.undo_state is UNDO_DEAD
         if is_dead and contract is not None and incident.kind in ABANDONED_KINDS:
             yield Group(Item.DEAD_LETTER, lane, tool=tool), at_ms
     for _ in header.replay.unread:
@@ -137,7 +137,7 @@ def _list_items(workflow: Workflow) -> Iterator[tuple[Group, int]]:
     for number in () if header.observe else workflow.outstanding:
         step = workflow.steps[number]
         contract = workflow.contract_of(step)
-        awaits_operator = (step.undo is not None and step.undo.state is UNDO_DEAD) or find_awaited_step(workflow, step)
+        awaits_operator = step.undo_state is UNDO_DEAD or find_awaited_step(workflow, step)
         if contract is not None and step.child is None and not awaits_operator:
             marked_at_ms = next((r.at_ms for r in header.rollbacks if r.at_ms >= step.first_at_ms), step.first_at_ms)
             yield Group(Item.UNDO, lane_of(contract), tool=step.tool_name), marked_at_ms

@@ -13,7 +13,7 @@ from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.amounts import step_attributes
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.messages import LedgerRecord, OutputRecord
+from amends.processors.model.messages import LedgerRecord, OutputName, OutputRecord
 from amends.processors.model.state.base import NOWHERE, StoredIncident
 from amends.processors.model.state.header import CLOSED_PHASES
 from amends.processors.model.state.relatives import ParentLink, ParentRequest
@@ -75,9 +75,9 @@ class SentRecords:
 
     echo: StatusSignature | None = None
     incidents: dict[tuple[str, str], IncidentSignature] = field(default_factory=dict)  # by kind and step id
-    commands: dict[tuple[object, ...], int] = field(default_factory=dict)  # when to repeat each command
+    commands: dict[OutputName, int] = field(default_factory=dict)  # when to repeat each command
     dead: set[tuple[str, int]] = field(default_factory=set)  # dead letters, as (step id, incident version)
-    proposed: dict[tuple[object, ...], int] = field(default_factory=dict)  # when to repeat each Timeout
+    proposed: dict[OutputName, int] = field(default_factory=dict)  # when to repeat each Timeout
     asks: dict[int, ParentRequest] = field(default_factory=dict)  # the parent's requests that were answered
     decided: dict[tuple[str, str], str] = field(default_factory=dict)  # who closed an incident, until it is published
     destroyers: dict[str, str] = field(default_factory=dict)  # by step id, the `destroyed_by` last sent to a child
@@ -499,7 +499,7 @@ class Outbox:
         return OutputRecord(topic, key.encode(), value, partition, [*cloud, *headers] if headers else cloud)
 
 
-def command_name(command: Command) -> tuple[object, ...]:
+def command_name(command: Command) -> OutputName:
     """Return a command's identity. Commands with equal names are repeats of one another."""
     match command:
         case UndoCommand():

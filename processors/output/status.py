@@ -147,7 +147,7 @@ def _describe_steps(workflow: Workflow, steps: Iterable[Step]) -> tuple[tuple[To
         residue = find_residue(step, workflow.contract_of(step))
         described.append(ToldStep(step.step_id, step.tool_name, step.call_id, fate, is_open, residue))
 
-        was_undone = step.undo is not None and step.undo.state is UNDONE and step.origin is not Origin.EXISTED
+        was_undone = step.undo_state is UNDONE and step.origin is not Origin.EXISTED
         is_undone = was_undone and step.number in workflow.marked and not is_outstanding
         digits += "1" if is_undone else "0"
     return tuple(described), digits

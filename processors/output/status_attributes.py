@@ -57,20 +57,22 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
         accepted = (step for step in workflow.steps if any(attempt.accepted for attempt in step.attempts))
         if refused := [step.tool_name for step in accepted if call_status(step) is ABSENT]:
             found[REFUSED_LATER] = " ".join(refused[:_TOOLS_MAX])
-    if header.chat.interruption:
-        found[INTERRUPTION] = header.chat.interruption
+    chat = header.chat
+    if chat.interruption:
+        found[INTERRUPTION] = chat.interruption
         if cut_off := [step.step_id for step in workflow.steps if cut_off_calls.is_being_finished(workflow, step)]:
             found[BEING_FINISHED] = " ".join(cut_off)
-    if header.chat.bookmark:
-        found[BOOKMARK] = header.chat.bookmark
-    if header.chat.unsure_child:
-        found[UNSURE_CHILD] = header.chat.unsure_child
+    if chat.bookmark:
+        found[BOOKMARK] = chat.bookmark
+    if chat.unsure_child:
+        found[UNSURE_CHILD] = chat.unsure_child
     if header.rollback.refusal:
         found[BLOCKED] = header.rollback.refusal
-    if header.undo_request.undo_for_ms and has_offer and (offer := build_offer(workflow, is_asked=is_lookup)):
+    request = header.undo_request
+    if request.undo_for_ms and has_offer and (offer := build_offer(workflow, is_asked=is_lookup)):
         found[OFFER] = encode_offer(offer)
-    if header.undo_request.undone_by:
-        found[UNDONE_BY] = header.undo_request.undone_by
+    if request.undone_by:
+        found[UNDONE_BY] = request.undone_by
         tried = (step for step in workflow.steps if step.undo and step.undo.started and not step.undo.doubt)
         idle = [
             step for step in tried if step.target.recreated_by or (step.undo and step.undo.state is UndoState.NOTHING)
@@ -79,12 +81,12 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
             found[NOT_FOUND] = names
         if names := " ".join(shorten(it.step_id) for it in workflow.steps if it.target.has_new_id):
             found[RECREATED] = names
-    if header.undo_request.undo_for_ms and header.rollbacks:
+    if request.undo_for_ms and header.rollbacks:
         partial = [step for step in workflow.steps if describe_rest(step, workflow.contract_of(step))]
         if partial:
             found[PARTLY_UNDONE] = " ".join(shorten(step.step_id) for step in partial[:CALLS_MAX])
-    if header.undo_request.objection:
-        found[OBJECTION] = header.undo_request.objection
+    if request.objection:
+        found[OBJECTION] = request.objection
     if header.rollback.is_revoked:
         found[REVOKED] = "true"
     may_be_retried = (

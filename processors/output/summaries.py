@@ -23,6 +23,7 @@ from amends.processors.model.step_queries import (
     is_marked,
     outstanding_status,
     stays_on_request,
+    undo_terms_of,
 )
 from amends.processors.steps.undo_attempts import shows_whether_undone
 from amends.processors.transitions.undo_order import describe_older_tasks
@@ -156,7 +157,8 @@ def _is_in_partial_report(workflow: Workflow, step: Step) -> bool:
 
 def _headline(workflow: Workflow) -> str:
     header = workflow.header
-    back = f"; before that, {header.rollback.reason}" if header.rollbacks else ""
+    reason = header.rollback.reason
+    back = f"; before that, {reason}" if header.rollbacks else ""
     match header.phase:
         case Phase.NONE:
             return "no start of this workflow is known"
@@ -173,12 +175,12 @@ def _headline(workflow: Workflow) -> str:
         case Phase.SUCCEEDED:
             return f"succeeded{_describe_check(workflow) if back else ''}{back}"
         case Phase.TURNED:
-            return f"being undone: {header.rollback.reason}"
+            return f"being undone: {reason}"
         case Phase.COMPENSATED:
-            return f"undone{_describe_check(workflow)}: {header.rollback.reason}"
+            return f"undone{_describe_check(workflow)}: {reason}"
         case Phase.CLOSED_WITH_LOSS:
             kept = "observe mode, nothing was undone" if header.observe else "closed with a loss that was accepted"
-            return f"{kept}{_describe_check(workflow)}: {header.rollback.reason}"
+            return f"{kept}{_describe_check(workflow)}: {reason}"
 
 
 def _describe_check(workflow: Workflow) -> str:
@@ -258,7 +260,7 @@ def _may_land_after_cover(step: Step, contract: Contract | None) -> bool:
 
 def find_awaited_step(workflow: Workflow, step: Step) -> Step | None:
     """Return the later step behind whose incident this step's undo waits, if there is one."""
-    is_due = step.undo is not None and step.undo.state is UNDO_DUE
+    is_due = step.undo_state is UNDO_DUE
     number = workflow.waiting().get(step.number) if is_due and workflow.abandoned else None
     return None if number is None else workflow.steps[number]
 
@@ -282,7 +284,7 @@ def find_sent_key(step: Step, contract: Contract | None) -> str:
     An operator who looked up any other key would find nothing, and conclude that the undo had no effect.
     """
     undo = step.undo
-    terms = None if contract is None else contract.undo
+    terms = undo_terms_of(contract)
     if undo is None or terms is None or terms.idempotency is not Idempotency.KEY or not undo.started:
         return ""
     was_only_deferred = undo.state in (UndoState.DUE, UndoState.DEAD) and not (undo.failures.counted or undo.doubt)
@@ -320,27 +322,24 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
     """Return an incident's text for operators: what happened, what was undone, what is open, and what to do."""
     header = workflow.header
     parts = [f"Why: {incident.reason.removesuffix('.')}."]
+    undo = step.undo
     if step is not None:
         parts.append(f"Step {step.step_id} ({step.tool_name}, first seen at offset {step.first_offset}).")
         if edit := describe_edit(step, workflow.contract_of(step)):
             parts.append(edit)
-        if step.undo is not None and step.undo.started:
-            last = (
-                ""
-                if step.undo.failures.last_error in incident.reason
-                else f"; last error: {step.undo.failures.last_error}"
-            )
-            parts.append(f"Undo attempts used: {step.undo.failures.counted}{last}.")
+        if undo is not None and undo.started:
+            last = "" if undo.failures.last_error in incident.reason else f"; last error: {undo.failures.last_error}"
+            parts.append(f"Undo attempts used: {undo.failures.counted}{last}.")
             contract = workflow.contract_of(step)
             if key := find_sent_key(step, contract):
                 parts.append(f"The undo's idempotency key: {key}.")
             if incident.closed_at_ms is None and Decision.RETRY in decisions_for(incident.kind):
                 if key:
-                    parts.append(_RETRY_KEEPS_KEY if step.undo.doubt else _RETRY_CHANGES_KEY)
-                elif step.undo.doubt and contract is not None and shows_whether_undone(contract):
+                    parts.append(_RETRY_KEEPS_KEY if undo.doubt else _RETRY_CHANGES_KEY)
+                elif undo.doubt and contract is not None and shows_whether_undone(contract):
                     parts.append(_RETRY_ONLY_CHECKS)
-                elif step.undo.doubt:
-                    terms = None if contract is None else contract.undo
+                elif undo.doubt:
+                    terms = undo_terms_of(contract)
                     is_natural = terms is not None and terms.idempotency is Idempotency.NATURAL
                     parts.append(_SAFE_TO_REPEAT if is_natural else _NO_KEY_TO_FIND)
     if header.phase is not Phase.NONE:

@@ -54,8 +54,8 @@ class ReadyWork(Record):
     """The work that is ready: the first undo of each batch, steps that may need a re-send, and child workflows."""
 
     order: DependencyGraph | LinearOrder
-    heads: list[tuple[Step, Contract]]
-    unsure: list[tuple[Step, Contract]]
+    heads: UndoBatch
+    unsure: UndoBatch
     children: list[Step]  # to be sent a rollback request
 
 

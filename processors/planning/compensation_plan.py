@@ -9,7 +9,7 @@ other step.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from types import MappingProxyType
 
 from msgspec import Struct, field
@@ -19,6 +19,7 @@ from amends.processors.aggregate.covered_steps import may_cover
 from amends.processors.aggregate.reconciliation_schedule import NEVER, Due
 from amends.processors.aggregate.safeguards.overwrites import follows_own_write
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.messages import OutputName, RepeatTimes
 from amends.processors.model.same_record import may_touch_the_same
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.header import CLOSED_PHASES
@@ -61,7 +62,7 @@ from amends.schemas.keys import forward_key, undo_key
 
 COMMANDED_MAX = 32
 """With more outstanding steps than this, the graph finds the steps to check for a recent command, which is cheaper."""
-NONE: Mapping[tuple[object, ...], int] = MappingProxyType({})
+NONE: RepeatTimes = MappingProxyType({})
 
 
 class Plan(Struct):
@@ -83,7 +84,7 @@ def plan(
     as_of: int,
     now_ms: int,
     bounds: WorkflowUndoLimits = BOUNDS,
-    fresh: Mapping[tuple[object, ...], int] = NONE,
+    fresh: RepeatTimes = NONE,
     down_tools: Collection[str] = (),
     appended_at_ms: int | None = None,
 ) -> Plan:
@@ -118,9 +119,7 @@ def plan(
     return made
 
 
-def _steps_to_probe(
-    workflow: Workflow, fresh: Mapping[tuple[object, ...], int], now_ms: int, made: Plan
-) -> list[tuple[Step, Contract]]:
+def _steps_to_probe(workflow: Workflow, fresh: RepeatTimes, now_ms: int, made: Plan) -> list[tuple[Step, Contract]]:
     """Return the steps to probe now, in order of first appearance."""
     phase = workflow.header.phase
     probes = workflow.probes
@@ -145,7 +144,7 @@ def _steps_to_probe(
     return asked
 
 
-def _is_commanded(workflow: Workflow, fresh: Mapping[tuple[object, ...], int], now_ms: int, made: Plan) -> bool:
+def _is_commanded(workflow: Workflow, fresh: RepeatTimes, now_ms: int, made: Plan) -> bool:
     """Whether every outstanding undo is running, was recently commanded, or is an incident.
 
     In a chain, only the step that blocks the others is checked. An undo is not in `fresh` if it was throttled, or if it
@@ -157,7 +156,7 @@ def _is_commanded(workflow: Workflow, fresh: Mapping[tuple[object, ...], int], n
         return False
     if workflow.is_in_one_order:
         first = workflow.first_in_order()
-        is_abandoned = first is not None and first.undo is not None and first.undo.state is UNDO_DEAD
+        is_abandoned = first is not None and first.undo_state is UNDO_DEAD
         if is_abandoned:
             return False  # it halts the other steps, so their earlier commands no longer apply
         outstanding = [] if first is None else [first]
@@ -166,7 +165,7 @@ def _is_commanded(workflow: Workflow, fresh: Mapping[tuple[object, ...], int], n
     return _are_commanded(outstanding, fresh, now_ms, made)
 
 
-def _are_commanded(steps: list[Step], fresh: Mapping[tuple[object, ...], int], now_ms: int, made: Plan) -> bool:
+def _are_commanded(steps: list[Step], fresh: RepeatTimes, now_ms: int, made: Plan) -> bool:
     """Whether none of these steps needs a command now. If so, wake the plan when the first must be repeated."""
     soonest_ms: int | None = None
     for step in steps:
@@ -210,7 +209,7 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
 def _plan_undos(
     workflow: Workflow,
     bounds: WorkflowUndoLimits,
-    fresh: Mapping[tuple[object, ...], int],
+    fresh: RepeatTimes,
     now_ms: int,
     made: Plan,
     overtaking: list[Step],
@@ -242,7 +241,7 @@ def _plan_resend(workflow: Workflow, step: Step, contract: Contract, now_ms: int
         made.commands.append(_resend(workflow, step, contract, made.as_of, now_ms))
 
 
-def _name_of(step: Step) -> tuple[object, ...]:
+def _name_of(step: Step) -> OutputName:
     return probe_name(step.step_id, step.reconciliation.probes, _probed_attempts(step))
 
 
@@ -253,7 +252,7 @@ def _probed_attempts(step: Step) -> tuple[str, ...]:
     return tuple(a.name for a in step.attempts)
 
 
-def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> tuple[object, ...]:
+def probe_name(step_id: str, number: int, attempts: tuple[str, ...]) -> OutputName:
     """Return the key under which a sent probe command is remembered."""
     return ("probe", step_id, number, attempts)
 
@@ -344,9 +343,7 @@ def _is_overwritten(workflow: Workflow, step: Step) -> bool:
     such as a call that never arrived or an undo that already took effect.
     """
     is_explained = call_status(step) is not CallStatus.PRESENT or (step.undo is not None and step.undo.doubt)
-    dead = (
-        other for other in workflow.steps_with_incidents() if other.undo is not None and other.undo.state is UNDO_DEAD
-    )
+    dead = (other for other in workflow.steps_with_incidents() if other.undo_state is UNDO_DEAD)
     later = (other for other in dead if other.first_offset > step.first_offset)
     return any(may_touch_the_same(step, other) for other in later if other.child is None or not is_explained)
 

@@ -8,12 +8,13 @@ A Timeout is only a proposal. `transitions.timeout_events` accepts or ignores it
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from amends.processors.aggregate.reconciliation_schedule import Due
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
+from amends.processors.model.messages import RepeatTimes
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.header import RUNNING, Header
@@ -51,21 +52,22 @@ class ArmedTimer(NamedTuple):
 def armed_timers(workflow: Workflow, idle_gaps: IdleGaps, now_ms: int) -> Iterator[ArmedTimer]:
     """Yield the workflow's own timers and, of each kind of step timer, those that are due and the next one."""
     header = workflow.header
+    lease_ms = header.lease.duration_ms
     if header.lease.awaits_agent:
         if find_open_incident(header.incidents, "unfinished") is None:
             name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
-            yield ArmedTimer(finish_due_ms(header), header.lease.duration_ms, name, header.epoch)
+            yield ArmedTimer(finish_due_ms(header), lease_ms, name, header.epoch)
     elif header.phase is Phase.RUNNING and find_open_incident(header.incidents, "agent_silent") is None:
         due_ms = lease_due_ms(header, idle_gaps)
         name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
-        yield ArmedTimer(due_ms, header.lease.duration_ms, name, header.epoch)
+        yield ArmedTimer(due_ms, lease_ms, name, header.epoch)
     if header.deadline_ms is not None and _is_bound(header):
         due_ms = header.started_at_ms + header.deadline_ms
         name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
-        yield ArmedTimer(due_ms, header.lease.duration_ms, name, header.epoch)
+        yield ArmedTimer(due_ms, lease_ms, name, header.epoch)
     elif is_being_finished(header):
         name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
-        yield ArmedTimer(finish_due_ms(header), header.lease.duration_ms, name, header.epoch)
+        yield ArmedTimer(finish_due_ms(header), lease_ms, name, header.epoch)
     leased = sorted(number for _, number in workflow.leases.upcoming(now_ms))
     for number in leased:
         yield from _attempt_timers(workflow.steps[number])
@@ -113,9 +115,7 @@ def _refresh_reconciliations(workflow: Workflow, now_ms: int) -> None:
     )
 
 
-def soonest_ms(
-    workflow: Workflow, idle_gaps: IdleGaps, now_ms: int, proposed: Mapping[tuple[object, ...], int]
-) -> int | None:
+def soonest_ms(workflow: Workflow, idle_gaps: IdleGaps, now_ms: int, proposed: RepeatTimes) -> int | None:
     """Return when the next Timeout must be proposed, or None if no timer is armed.
 
     Args:

@@ -27,7 +27,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, Protocol
 
-from amends.processors.model.messages import LedgerRecord, OutputRecord
+from amends.processors.model.messages import LedgerRecord, OutputRecord, StateRecord
 from amends.processors.output.backlog import Backlog
 from amends.schemas.rules.lookups import Skips
 
@@ -162,7 +162,7 @@ class PartitionStateMachine(Protocol):
         """Accept a fully read range. This may change the state and produce output."""
         ...
 
-    def changes(self) -> Sequence[tuple[bytes, bytes | None]]:
+    def changes(self) -> Sequence[StateRecord]:
         """Return the changelog writes since the last call."""
         ...
 

@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.messages import Headers, LedgerRecord, OutputRecord
+from amends.processors.model.messages import Headers, LedgerRecord, OutputRecord, StateRecord
 from amends.processors.output.backlog import Backlog
 from amends.processors.output.outbox import Outbox
 from amends.processors.output.summaries import what_to_do
@@ -201,7 +201,7 @@ class ScreenedPartition:
     def backlog(self) -> Backlog:
         return self._inner.backlog(() if self._incident is None else [self._incident])
 
-    def changes(self) -> list[tuple[bytes, bytes | None]]:
+    def changes(self) -> list[StateRecord]:
         made = self._inner.changes()
         if self._is_dirty:
             used = self._screen.used

@@ -17,7 +17,7 @@ from typing import Final
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.messages import LedgerRecord, OutputRecord
+from amends.processors.model.messages import LedgerRecord, OutputRecord, StateRecord
 from amends.processors.model.policy import lease_due_ms
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.header import CLOSED_PHASES, TURNED_PHASES, Header
@@ -508,9 +508,9 @@ class Partition:
 
     # --- checkpoints ------------------------------------------------------------------------------------------------
 
-    def changes(self) -> list[tuple[bytes, bytes | None]]:
+    def changes(self) -> list[StateRecord]:
         """Return the changelog records produced since the last call."""
-        made: list[tuple[bytes, bytes | None]] = [
+        made: list[StateRecord] = [
             (changelog.CONTRACT_PREFIX + name.encode(), data) for name, data in self._contracts.take_new()
         ]
         made.extend((key, None) for key in self._dropped)
@@ -587,8 +587,8 @@ def _is_running_child(workflow: Workflow) -> bool:
     return workflow.header.parent_link is not None and workflow.header.phase is Phase.RUNNING
 
 
-def _encode_changes(slot: Slot) -> list[tuple[bytes, bytes | None]]:
-    made: list[tuple[bytes, bytes | None]] = []
+def _encode_changes(slot: Slot) -> list[StateRecord]:
+    made: list[StateRecord] = []
     if slot.parked is not None:
         return [(slot.key, changelog.encode_pending_replay(slot.parked))]
     workflow = slot.workflow

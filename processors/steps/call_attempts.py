@@ -23,7 +23,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from amends.processors.model.state.base import NOWHERE, StoredIncident, truncate_text
+from amends.processors.model.messages import has_error
+from amends.processors.model.state.base import NOWHERE, truncate_text, with_closed, with_opened
 from amends.processors.model.state.step import (
     ABSENT,
     ATTEMPT_OPEN,
@@ -255,22 +256,14 @@ def with_incident(step: Step, kind: str, reason: str, offset: int, at_ms: int, *
         reason = truncate_text(reason if refusal is None else f"{reason}. The re-send was refused: {refusal}")
     if kind == _MISSING:
         step = step.with_target(unresolved=None)
-    version = max([version_min, *(t.version + 1 for t in step.incidents if t.kind == kind)])
-    kept = tuple(t for t in step.incidents if t.kind != kind)
-    return replace(step, incidents=(*kept, StoredIncident(kind, version, reason, offset, at_ms)))
+    return replace(step, incidents=with_opened(step.incidents, kind, reason, offset, at_ms, version_min))
 
 
 def without_incident(step: Step, kind: str, at_ms: int, by: str) -> Step:
     """Return the step with its incident of `kind` closed, if one is open."""
     if find_open_incident(step.incidents, kind) is None:
         return step
-    return replace(
-        step,
-        incidents=tuple(
-            replace(t, closed_at_ms=at_ms, closed_by=by) if t.kind == kind and t.closed_at_ms is None else t
-            for t in step.incidents
-        ),
-    )
+    return replace(step, incidents=with_closed(step.incidents, kind, at_ms, by))
 
 
 def _description(step: Step, event: StepEvent, contract: Contract | None, offset: int, at_ms: int) -> dict[str, Any]:
@@ -284,6 +277,7 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
     if undo_arguments is not None and lacks_undo_value(undo_arguments, output):
         undo_arguments = None
     succeeded = event.status is _SUCCEEDED
+    attributes = event.attributes
     if event.status is _STARTED:
         if not step.attempts or all(a.started_offset == NOWHERE for a in step.attempts):
             changes = {
@@ -298,13 +292,13 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
                 "call_digest": event.call_digest[:DIGEST_KEPT],
                 "destroys": event.destroys,
             }
-            if ON_ERROR in event.attributes:
+            if ON_ERROR in attributes:
                 changes["job"] = replace(step.job, is_on_error=True)
             chat = step.chat
-            if INSIDE in event.attributes:
-                changes["chat"] = chat = replace(chat, inside=truncate_text(event.attributes[INSIDE]))
-            if VALUES in event.attributes:
-                changes["chat"] = replace(chat, values=truncate_text(event.attributes[VALUES]))
+            if INSIDE in attributes:
+                changes["chat"] = chat = replace(chat, inside=truncate_text(attributes[INSIDE]))
+            if VALUES in attributes:
+                changes["chat"] = replace(chat, values=truncate_text(attributes[VALUES]))
             duplicates = step.duplicates
             if event.is_request or event.shared_key:
                 changes["is_request"] = event.is_request
@@ -331,19 +325,19 @@ def _description(step: Step, event: StepEvent, contract: Contract | None, offset
         flow = _with_makes(step.flow, event)
         if flow is not step.flow:
             changes["flow"] = flow
-        why = event.attributes.get(UNDO_UNRESOLVED)
+        why = attributes.get(UNDO_UNRESOLVED)
         if why and step.target.unresolved is None and all(t.kind != _MISSING for t in step.incidents):
             changes["target"] = replace(step.target, unresolved=why[:_REASON_MAX])
         if step.chat.is_cut_off and step.present and _is_accepted(event):  # the tool has run to its end
             changes["chat"] = replace(step.chat, is_cut_off=False)
             changes["abandonment"] = replace(step.abandonment, undone_alone=False)
-    elif event.error is not None and event.error.type == INTERRUPTED:
+    elif has_error(event, INTERRUPTED):
         # A success that lists the step as handled neither probes nor reports it.
         changes["handling"] = replace(step.handling, optional=True)
-    elif LASTING in event.attributes:
+    elif LASTING in attributes:
         changes["job"] = replace(step.job, has_lasting_error=True)
     if succeeded or event.status in (StepStatus.UNKNOWN, _STARTED):  # a new attempt may commit, and leave no outcome
-        changes["transaction_offset"] = offset if ROLLED_BACK_TO in event.attributes else NOWHERE
+        changes["transaction_offset"] = offset if ROLLED_BACK_TO in attributes else NOWHERE
     if RESULT_REFERENCE in (step.undo_arguments or b""):  # the offset must stay with the arguments
         changes.pop("outcome_offset", None)
     if undo_arguments is None:
@@ -409,7 +403,7 @@ def _has_sent_before(step: Step, event: StepEvent) -> bool:
 
 
 def _is_accepted(event: StepEvent) -> bool:
-    return event.error is not None and event.error.type == ACCEPTED and event.status is StepStatus.UNKNOWN
+    return has_error(event, ACCEPTED) and event.status is StepStatus.UNKNOWN
 
 
 def _may_be_accepted(contract: Contract | None) -> bool:

@@ -22,7 +22,7 @@ from __future__ import annotations
 from amends.processors.model.state.base import NOWHERE, truncate_text
 from amends.processors.model.state.step import Step
 from amends.processors.model.state.undo import CLOSED_UNDO, NO_ACCEPTANCE, Undo, UndoState
-from amends.processors.model.step_queries import find_open_incident, undo_arguments_for
+from amends.processors.model.step_queries import find_open_incident, undo_arguments_for, undo_terms_of
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.outages import end_outage
 from amends.processors.steps.undo_attempts import (
@@ -81,7 +81,7 @@ def apply_probe_request(step: Step, event: Resolution, contract: Contract | None
         return step
     retried = replace(incident, version=undo.version + 1, closed_by=truncate_text(event.by))
     incidents = tuple(retried if each is incident else each for each in step.incidents)
-    step = end_outage(step).with_reconciliation(probes_before=step.reconciliation.probes)
+    step = end_outage(step).with_all_probes_left()
     return replace(step, undo=None, incidents=incidents)
 
 
@@ -159,7 +159,7 @@ def regrant_undo(
     forgotten_ms = safe_retry_ends_ms(undo, contract)
     # the operator accepts the risk of an expired key
     first_use = fresh or (forgotten_ms is not None and at_ms >= forgotten_ms)
-    terms = None if contract is None else contract.undo
+    terms = undo_terms_of(contract)
     may_be_at_it = undo.doubt and terms is not None and terms.idempotency is Idempotency.NEITHER
     settled_ms = max(at_ms, undo.acceptance.until_ms, undo.not_before_ms)  # until then "still there" may be "not yet"
     granted = replace(

@@ -42,6 +42,7 @@ from amends.processors.model.state.step import AttemptState, CallStatus, Step
 from amends.processors.model.step_queries import (
     call_status,
     first_probe_at_ms,
+    last_ended_at_ms,
     may_be_done_until_ms,
     settles_at_ms,
     undo_arguments_for,
@@ -89,12 +90,12 @@ def next_reconciliation_stage(
         if step.inquiry.probe_at_once:
             return NextStage(ReconciliationStage.PROBE, 0)
         ask_at_ms = max(first_probe_at_ms(step, contract), _probe_again_ms(step, contract))
-        has_probes_left = step.reconciliation.probes - step.reconciliation.probes_before < contract.probe.attempts_max
+        has_probes_left = step.reconciliation.counted_probes < contract.probe.attempts_max
         if has_probes_left or max(ask_at_ms, now_ms) < settled_ms:  # no limit applies while the call may still land
             return NextStage(ReconciliationStage.PROBE, ask_at_ms)
     needs_undo = marked and status is CallStatus.PRESENT
     if needs_undo and _can_ask_for_output(step, contract):
-        visible_ms = max(attempt.ended_at_ms for attempt in step.attempts) + contract.call.settle_ms
+        visible_ms = last_ended_at_ms(step) + contract.call.settle_ms
         return NextStage(ReconciliationStage.PROBE, max(visible_ms, _probe_again_ms(step, contract)))
     # After a success has gone on without the call, writing without evidence could revert the user's next request.
     may_write = marked and not (step.handling.handled and step.abandonment.undone_alone)
@@ -151,9 +152,7 @@ def _can_ask_for_output(step: Step, contract: Contract) -> bool:
     if step.present or undo_arguments_for(step) is not None:
         return False
     is_denied = any(incident.kind == "contradiction" for incident in step.incidents)
-    return (
-        not is_denied and step.reconciliation.probes - step.reconciliation.probes_before < contract.probe.attempts_max
-    )
+    return not is_denied and step.reconciliation.counted_probes < contract.probe.attempts_max
 
 
 def can_resend(step: Step, contract: Contract, now_ms: int) -> bool:
@@ -189,7 +188,7 @@ def _resend_again_ms(step: Step, contract: Contract) -> int:
     in turn invalidate the next re-send.
     """
     if step.outage.excused and step.outage.overdue_at_ms:
-        last_ms = max(attempt.ended_at_ms for attempt in step.attempts)
+        last_ms = last_ended_at_ms(step)
         return last_ms + doubled_ms(contract.call.settle_ms or 1_000, step.outage.excused - 1, RESEND_BACKOFF_MAX_MS)
     given_up = (a.ended_at_ms for a in step.attempts if a.state is AttemptState.NOT_EXECUTED)
     last = max(given_up, default=None)
@@ -197,7 +196,7 @@ def _resend_again_ms(step: Step, contract: Contract) -> int:
 
 
 def _probe_again_ms(step: Step, contract: Contract) -> int:
-    spent = step.reconciliation.probes - step.reconciliation.probes_before + step.outage.excused
+    spent = step.reconciliation.counted_probes + step.outage.excused
     if spent == 0 or contract.probe is None:
         return (
             step.reconciliation.probed_at_ms if step.reconciliation.reply_at_ms else 0

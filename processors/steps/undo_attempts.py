@@ -52,6 +52,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from amends.processors.model.messages import has_error
 from amends.processors.model.state.base import NOWHERE, truncate_text
 from amends.processors.model.state.step import NO_OUTAGE, Step
 from amends.processors.model.state.undo import (
@@ -68,7 +69,7 @@ from amends.processors.model.state.undo import (
     Undo,
     UndoState,
 )
-from amends.processors.model.step_queries import find_open_incident, is_key_remembered
+from amends.processors.model.step_queries import find_open_incident, is_key_remembered, undo_terms_of
 from amends.processors.model.undo_window import warning
 from amends.processors.steps import outages
 from amends.processors.steps.call_attempts import with_incident, without_incident
@@ -95,25 +96,26 @@ _STARTED_KEPT_MAX = 32
 
 def apply_undo_event(step: Step, event: UndoEvent, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Return the step after applying an UndoEvent, or the same object if nothing changes."""
-    is_failure_callback = CALLBACK in event.attributes and event.status is UndoStatus.FAILED
+    status = event.status
+    is_failure_callback = CALLBACK in event.attributes and status is UndoStatus.FAILED
     if is_failure_callback and step.undo is not None:
         step = _apply_failure_callback(step, step.undo, event, offset, at_ms)
     undo = step.undo or BLANK_UNDO
-    if event.status is _STARTED:
+    if status is _STARTED:
         return _apply_started(step, undo, event, offset, at_ms)
-    if event.status is _UNDONE or event.status is _NOTHING_TO_UNDO:
+    if status is _UNDONE or status is _NOTHING_TO_UNDO:
         return _apply_closing_outcome(step, undo, event, contract, offset, at_ms)
     if event.generation != undo.generation or event.attempt != undo.attempt:
-        if event.status is UndoStatus.UNKNOWN:
+        if status is UndoStatus.UNKNOWN:
             return _late_acceptance(step, undo, event, contract, at_ms)
         return _late_failure(step, undo, event, contract, offset, at_ms)
     if undo.state not in (UndoState.DUE, UndoState.OPEN):
         return step
     if undo.state is UndoState.OPEN and event.owner != undo.owner:
         return step
-    match event.status:
+    match status:
         case UndoStatus.RELEASED | UndoStatus.DEFERRED:
-            wait_ms = retry_backoff_ms(contract, 1) if event.status is UndoStatus.DEFERRED else 0
+            wait_ms = retry_backoff_ms(contract, 1) if status is UndoStatus.DEFERRED else 0
             return _schedule_retry(step, undo, at_ms + wait_ms, offset, at_ms)
         case UndoStatus.FAILED:
             return _apply_failure(step, undo, event, contract, offset, at_ms)
@@ -249,9 +251,10 @@ def safe_retry_ends_ms(undo: Undo, contract: Contract | None) -> int | None:
 def abandoned_at_ms(undo: Undo, contract: Contract | None) -> int | None:
     """Return when an undo that is waiting for a retry is abandoned, or None if it can wait indefinitely."""
     forgotten_ms = safe_retry_ends_ms(undo, contract)
-    if not undo.failures.retry_until_ms:
+    until_ms = undo.failures.retry_until_ms
+    if not until_ms:
         return forgotten_ms
-    return undo.failures.retry_until_ms if forgotten_ms is None else min(forgotten_ms, undo.failures.retry_until_ms)
+    return until_ms if forgotten_ms is None else min(forgotten_ms, until_ms)
 
 
 # --- state transitions ----------------------------------------------------------------------------------------------
@@ -364,11 +367,11 @@ def _apply_failure(
     if warnings != NO_WARNINGS:
         undo = undo.with_failures(partial=undo.failures.last_error, partial_warnings=warnings)
     if not event.retryable:
-        changed = event.error is not None and event.error.type == CHANGED_SINCE
+        changed = has_error(event, CHANGED_SINCE)
         undo = undo.with_failures(current_digest=truncate_text(event.current_digest))
         why = _error_text(event) if changed else f"rejected permanently: {_error_text(event)}"
         return _abandon(step, undo, why, offset, at_ms, "changed_since" if changed else UNDO_FAILED)
-    if undo.failures.counted - undo.failures.excused >= _attempts_max(contract):
+    if undo.failures.unexcused >= _attempts_max(contract):
         return _abandon(step, undo, f"{_all_used(undo)}; last error: {_error_text(event)}", offset, at_ms)
     not_before_ms = at_ms + max(retry_backoff_ms(contract, undo.failures.counted), requested_delay_ms(event.attributes))
     return _schedule_retry(step, undo, not_before_ms, offset, at_ms, new_key=new_key)
@@ -382,7 +385,7 @@ def _all_used(undo: Undo) -> str:
 
 def _confirms_no_effect(event: UndoEvent, undo: Undo, contract: Contract | None) -> bool:
     """Whether the event shows that no request with the current key took effect, or still can."""
-    terms = None if contract is None else contract.undo
+    terms = undo_terms_of(contract)
     if terms is None or terms.idempotency is not Idempotency.KEY:
         return False
     return CALLBACK in event.attributes or (NO_EFFECT in event.attributes and not undo.acceptance.until_ms)
@@ -399,7 +402,7 @@ def _apply_unknown_outcome(
 ) -> Step:
     asked_ms = at_ms + (0 if event is None else requested_delay_ms(event.attributes))
     awaited = at_ms < undo.acceptance.until_ms
-    terms = contract.undo if contract is not None else None
+    terms = undo_terms_of(contract)
     settled_ms = at_ms + (0 if terms is None else terms.settle_ms)  # also set if abandoned: an operator may retry
     done_from = _done_from(undo, undo.attempt)
     undo = replace(
@@ -418,9 +421,7 @@ def _apply_unknown_outcome(
         undo = replace(undo, acceptance=Acceptance(undo.attempt, at_ms + LANDS_WITHIN_MS))
     if not awaited and undo.acceptance.attempt != NOWHERE:  # sent again, so reports on older attempts do not apply
         undo = replace(undo, acceptance=replace(undo.acceptance, attempt=undo.attempt))
-    may_poll = awaited and undo.failures.counted - undo.failures.excused <= _attempts_max(
-        contract
-    )  # a service might answer 202 forever
+    may_poll = awaited and undo.failures.unexcused <= _attempts_max(contract)  # a service might answer 202 forever
     if may_poll and contract is not None:
         polled_ms = max(asked_ms, _polled_at_ms(undo, contract, at_ms))
         return _after_end(step, _grant_next_attempt(undo, polled_ms), offset, at_ms)
@@ -431,7 +432,7 @@ def _apply_unknown_outcome(
     if not is_safe_to_repeat:  # another attempt could pay a refund twice
         reason = "the undo may have taken effect, and the service can neither be queried nor safely called again"
         return _abandon(step, undo, f"{reason} ({message})", offset, at_ms)
-    if undo.failures.counted - undo.failures.excused >= _attempts_max(contract):
+    if undo.failures.unexcused >= _attempts_max(contract):
         which = "it" if undo.failures.counted == 1 else "the last"
         return _abandon(step, undo, f"{_all_used(undo)}; {which} may have taken effect: {message}", offset, at_ms)
     not_before_ms = max(settled_ms, asked_ms, at_ms + retry_backoff_ms(contract, undo.failures.counted))
@@ -452,7 +453,7 @@ def _with_acceptance(undo: Undo, event: UndoEvent, contract: Contract | None, at
     request. Otherwise the earlier request counts as an attempt and the new one gets its own deadline. `retry_within`
     starts again after that deadline.
     """
-    taken = event.error is not None and event.error.type == ACCEPTED
+    taken = has_error(event, ACCEPTED)
     if not taken:
         return undo
     if contract is None or contract.undo is None:
@@ -465,7 +466,7 @@ def _with_acceptance(undo: Undo, event: UndoEvent, contract: Contract | None, at
 
 def _unanswered(undo: Undo, contract: Contract | None, at_ms: int) -> Undo:
     """Treat a lost response as a 202 if the service sends those and a second request would be a second undo."""
-    terms = None if contract is None else contract.undo
+    terms = undo_terms_of(contract)
     if terms is None or not terms.answers_later:
         return undo
     if terms.idempotency is not Idempotency.NEITHER:
@@ -511,7 +512,7 @@ def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract |
     has_accepted_attempt_failed = named and event.status is UndoStatus.FAILED
     if not has_accepted_attempt_failed or undo.state is not UndoState.DUE:
         return step
-    terms = contract.undo if contract is not None else None
+    terms = undo_terms_of(contract)
     sent_once = terms is not None and terms.idempotency is Idempotency.NEITHER
     ended = replace(
         undo,

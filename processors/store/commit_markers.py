@@ -91,6 +91,12 @@ def read_stamp(headers: Iterable[tuple[str, bytes]]) -> VersionStamp:
     raise ValueError(f"the record has no {HEADER} header")
 
 
+StampedRecords = list[tuple[bytes, Value, VersionStamp]]
+"""Changelog records, each with its key, value and version stamp."""
+LateScan = tuple[StampedRecords, int, StateVersion]
+"""The result of `engines.faust.recovery.late_records`."""
+
+
 @dataclass(frozen=True, slots=True)
 class ResolvedChangelog:
     """The committed state in a changelog partition, and the repairs that the partition needs."""
@@ -102,7 +108,7 @@ class ResolvedChangelog:
     """The highest rebuild counter seen, committed or not, or -1 if the changelog is empty."""
     keys: frozenset[bytes]
     """Every key that has a record, including keys from before a rebuild."""
-    again: list[tuple[bytes, Value, VersionStamp]]
+    again: StampedRecords
     """Winning records that are not the last of their key and must be written again."""
     contested: dict[bytes, Value] = field(default_factory=dict)
     """The winning value of each key that has a competing record with an equal or higher version, committed or not.
@@ -173,7 +179,7 @@ class ChangelogResolver:
     def ended(self) -> ResolvedChangelog:
         """Return the result, after the partition has been read to its end."""
         state: dict[bytes, bytes] = {}
-        again: list[tuple[bytes, Value, VersionStamp]] = []
+        again: StampedRecords = []
         contested: dict[bytes, Value] = {}
         if self._commit_marker is not None and self._commit_marker is not self._last_commit_marker:
             again.append((COMMIT_MARKER_KEY, self._application_id, self._commit_marker))

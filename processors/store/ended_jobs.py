@@ -20,6 +20,7 @@ from hashlib import blake2b
 from struct import Struct
 from typing import NamedTuple
 
+from amends.processors.model.messages import StateRecord
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.header import Header
 from amends.processors.store.changelog import ENDED_PREFIX
@@ -150,7 +151,7 @@ class EndedJobs:
                 self._buckets[number] += entries
         self._changed = {}
 
-    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+    def changes(self) -> Iterator[StateRecord]:
         """Yield the changelog records of the pages that changed since the last call."""
         while self._changed:
             name, entries = self._changed.popitem()

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from amends.processors.model.messages import StateRecord
 from amends.processors.store.changelog import INCIDENT_PREFIX
 from amends.schemas.attributes.incidents import ACKNOWLEDGED_BY
 from amends.schemas.commands import Incident, IncidentState
@@ -65,7 +66,7 @@ class SharedIncidents:
         if incident is not None and incident.state is IncidentState.OPEN and ACKNOWLEDGED_BY not in incident.attributes:
             self.put(replace(incident, attributes={**incident.attributes, ACKNOWLEDGED_BY: by}))
 
-    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+    def changes(self) -> Iterator[StateRecord]:
         """Yield the changelog records of the incidents that changed since the last call."""
         changed, self._changed = self._changed, {}
         for name in changed:

@@ -13,6 +13,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 
 from amends.processors.model.config import PartitionConfig
+from amends.processors.model.messages import StateRecord
 from amends.processors.store.changelog import ARCHIVE_PREFIX
 from amends.schemas.topics import DAY_MS, expiry_interval_ms
 
@@ -78,7 +79,7 @@ class StatusArchive:
             self.remove(workflow_id)
         return expired
 
-    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+    def changes(self) -> Iterator[StateRecord]:
         """Yield the changelog records of the ids that changed since the last call."""
         changed, self._changed = self._changed, {}
         for workflow_id in changed:

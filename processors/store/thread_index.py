@@ -13,6 +13,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import suppress
 
+from amends.processors.model.messages import StateRecord
 from amends.processors.store.changelog import HISTORY_PREFIX, THREAD_PREFIX
 from amends.processors.store.thread_history import with_displaced, without_oldest
 from amends.schemas.attributes.chats import NO_EFFECTS
@@ -195,7 +196,7 @@ class ThreadIndex:
             for thread in sorted(threads, key=threads.__getitem__):
                 threads.move_to_end(thread)
 
-    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+    def changes(self) -> Iterator[StateRecord]:
         """Yield the changelog records of the threads that changed since the last call."""
         changed, self._changed = self._changed, {}
         yield from changed.items()

@@ -13,15 +13,17 @@ commanded but had not started is commanded again and takes its permit then.
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import chain
 from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
+from amends.processors.model.messages import RepeatTimes, StateRecord, has_error
 from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, Step
 from amends.processors.model.state.undo import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN, Undo, UndoState
+from amends.processors.model.step_queries import undo_terms_of
 from amends.processors.steps.undo_attempts import can_be_tried_again
 from amends.processors.store import changelog
 from amends.processors.store.timer_queue import TimerQueue
@@ -103,7 +105,7 @@ class Admission:
         if undo is None or undo is before.undo or contract is None:
             return
         if undo.failures.counted > was.failures.counted:
-            if isinstance(event, UndoEvent) and event.error is not None and event.error.type == CHANGED_SINCE:
+            if isinstance(event, UndoEvent) and has_error(event, CHANGED_SINCE):
                 return
             limiter = self._tool(after.tool_name, contract)
             error = undo.failures.last_error[:ERROR_CHARACTERS]
@@ -140,7 +142,7 @@ class Admission:
         """Return a tool's breaker, for tests and inspection."""
         return self._tool(tool, None).breaker
 
-    def changes(self) -> Iterator[tuple[bytes, bytes | None]]:
+    def changes(self) -> Iterator[StateRecord]:
         """Yield the changelog records of the breakers that changed since the last call."""
         changed, self._changed = self._changed, {}
         for limiter in changed:
@@ -324,7 +326,7 @@ class Admission:
         slot: Slot,
         workflow: Workflow,
         commands: Sequence[Command],
-        fresh: Mapping[tuple[object, ...], int],
+        fresh: RepeatTimes,
         now_ms: int,
     ) -> list[Command]:
         """Return the commands that may be sent now, shortening batches if necessary. Queue the run for the rest.
@@ -544,7 +546,7 @@ class Admission:
         limiter = self._tools.get(name)
         if limiter is None:
             limiter = self._tools[name] = Limiter(name, 0)
-            self._bound(limiter, None if contract is None else contract.undo)
+            self._bound(limiter, undo_terms_of(contract))
         elif contract is not None and contract.undo is not limiter.terms:
             self._bound(limiter, contract.undo)
         if contract is not None and contract.undo is None:

@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import LimitShare, PartitionConfig
+from amends.processors.model.messages import RepeatTimes
 from amends.processors.model.state.step import Step
 from amends.processors.model.step_queries import is_doubted_refusal
 from amends.processors.output.outbox import command_name
@@ -72,7 +73,7 @@ class ReconciliationLimits:
         slot: Slot,
         workflow: Workflow,
         commands: Sequence[Command],
-        fresh: Mapping[tuple[object, ...], int],
+        fresh: RepeatTimes,
         now_ms: int,
     ) -> list[Command]:
         """Return the commands without the probes and re-sends that must wait.

@@ -40,7 +40,7 @@ def acknowledge(workflow: Workflow, event: Resolution, at_ms: int) -> None:
     workflow.put(step)
     if event.decision is Decision.MARK_UNDONE:
         offset = workflow.header.applied_to
-        for reverted in manual_reverts.find_reverted(workflow, step, kind, event.by, offset, at_ms):
+        for reverted in manual_reverts.find_reverted(workflow, step, kind, event.by, offset):
             compensation.put(workflow, reverted, offset, at_ms)
 
 
@@ -67,7 +67,7 @@ def acknowledges_open_incident(workflow: Workflow, event: Resolution) -> bool:
         return False
     if event.workflow_offset not in (UNKNOWN_OFFSET, workflow.header.started_offset):
         return False
-    step = workflow.find(event.step_id) if event.step_id is not None else None
+    step = workflow.find(event.step_id)
     if (step is None) is not (event.step_id is None):
         return False
     incident = find_open_incident(workflow.header.incidents if step is None else step.incidents, kind)
@@ -83,7 +83,7 @@ def close_obsolete_incidents(workflow: Workflow, at_ms: int, why: str) -> None:
     if not workflow.with_incidents and not workflow.header.incidents:
         return
     for step in workflow.steps_with_incidents() if workflow.is_rolled_back else ():
-        is_left_over = step.undo is not None and step.undo.state in CLOSED_UNDO  # its undo has missed the duplicate
+        is_left_over = step.undo_state in CLOSED_UNDO  # its undo has missed the duplicate
         closed = step if is_left_over else without_incident(step, "duplicate_effect", at_ms, why)
         workflow.put(without_incident(closed, ABANDONED_CALL, at_ms, why))
     if workflow.is_rolled_back and find_open_incident(workflow.header.incidents, SHARED_WORK) is not None:

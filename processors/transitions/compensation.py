@@ -143,8 +143,8 @@ def renew_probes(workflow: Workflow) -> None:
     """
     for number in sorted(workflow.unsure - workflow.marked):
         step = workflow.steps[number]
-        if step.reconciliation.probes > step.reconciliation.probes_before:
-            workflow.put(step.with_reconciliation(probes_before=step.reconciliation.probes))
+        if step.reconciliation.counted_probes > 0:
+            workflow.put(step.with_all_probes_left())
 
 
 def advance_all_steps(workflow: Workflow, offset: int, at_ms: int) -> None:
@@ -258,7 +258,7 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         if step is not guarded:  # it may be due again
             step = guard_undo(workflow, step, contract, offset, at_ms)
         step = guard_reverted(workflow, step, offset, at_ms)
-    if step.undo is not None and step.undo.state is UNDO_DEAD:
+    if step.undo_state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)
     if workflow.coverage.is_used:
@@ -425,7 +425,7 @@ def _may_revert_another_call(workflow: Workflow, step: Step, undo: Undo, contrac
 
 def _is_undone_first(workflow: Workflow, other: Step, step: Step) -> bool:
     """Whether `other` came after `step` and has been undone. A value restored by an earlier step's undo must stay."""
-    is_gone = other.undo is not None and other.undo.state in (UndoState.UNDONE, UndoState.NOTHING)
+    is_gone = other.undo_state in (UndoState.UNDONE, UndoState.NOTHING)
     return is_gone and other.number not in workflow.outstanding and first_sent(other) > step.first_offset
 
 

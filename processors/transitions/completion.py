@@ -92,7 +92,7 @@ def _closing_phase(workflow: Workflow) -> Phase:
     lost = (
         workflow.outstanding
         or child_side.is_gone(header)
-        or any(s.undo is not None and s.undo.state is _LOSS and not stays_on_request(s, header) for s in workflow.steps)
+        or any(s.undo_state is _LOSS and not stays_on_request(s, header) for s in workflow.steps)
     )
     return Phase.CLOSED_WITH_LOSS if lost else Phase.COMPENSATED
 

@@ -2,7 +2,7 @@
 
 The pivot is the first call that may have taken effect and is irreversible, or whose tool declares it a pivot. With
 `past_pivot="finish"`, a failure after the pivot keeps the completed steps. The epoch ends, so the failed agent can make
-no more calls, and any call that it starts late is undone. The workflow then waits (`awaits_agent`) until an agent resumes
+no more calls, and any call that it starts late is undone. The workflow then waits until an agent resumes
 it, or the same agent continues in the new epoch.
 
 An incident opens when `finish_attempts_max` or `finish_within_ms` is exceeded. An explicit rollback request, from an

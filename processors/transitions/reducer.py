@@ -270,9 +270,10 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     after = call_attempts.apply_step_event(step, event, declared, offset, at_ms)
     if status is _STARTED and workflow.header.lease.resumptions:
         after = replaced_agents.note_sender(workflow, step, after, event)
-    if AMOUNT in event.attributes:
-        after = with_amount(after, event.attributes)
-    may_change_doubt = status is _FAILED and (DOUBTED in event.attributes or step.reconciliation.is_doubted)
+    attributes = event.attributes
+    if AMOUNT in attributes:
+        after = with_amount(after, attributes)
+    may_change_doubt = status is _FAILED and (DOUBTED in attributes or step.reconciliation.is_doubted)
     if (
         step.reconciliation.probes
         and workflow.header.finishes_calls
@@ -281,10 +282,10 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         after = doubted_refusals.report_denied_finding(after, offset, at_ms)
     elif may_change_doubt and after.attempts != step.attempts and not workflow.header.observe:
         after = doubted_refusals.after_refusal(after, event, declared, at_ms)
-    if UNCHANGED in event.attributes:
-        after = late_findings.apply_unchanged(after, event.attributes[UNCHANGED], offset)
+    if UNCHANGED in attributes:
+        after = late_findings.apply_unchanged(after, attributes[UNCHANGED], offset)
     if event.writer is _COMPENSATOR and status in _ANSWERS and after.attempts != step.attempts:
-        after = outages.after_resend(after, event.attributes, at_ms)
+        after = outages.after_resend(after, attributes, at_ms)
     is_kept = workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after)
     if is_kept and not event.call_id.endswith(UNDONE_BY_RELATIVE):
         after = _after_success(step, after, offset, at_ms)
@@ -294,7 +295,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     # The agent of a late call needs a new status even if the rollback has ended or may wait for an operator.
     has_rollback_stopped = workflow.header.phase in TURNED_PHASES and (workflow.abandoned or not workflow.outstanding)
     is_late_call = status is not _HEARTBEAT and has_rollback_stopped
-    awaits_strict_fence = status is _STARTED and FENCE in event.attributes
+    awaits_strict_fence = status is _STARTED and FENCE in attributes
     if awaits_strict_fence or is_late_call:
         workflow.update_header(fenced_offset=offset)
     failed = status is _FAILED and failure_policy.has_just_failed(step, after, event.attempt)
@@ -384,7 +385,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
             if confirmed is not None:
                 _apply_resolution(workflow, confirmed, offset, at_ms)
         return
-    step = workflow.find(event.step_id) if event.step_id is not None else None
+    step = workflow.find(event.step_id)
     if step is None:
         return
     is_ready_for_undo = step.number in workflow.marked and step.number not in workflow.live

@@ -30,7 +30,7 @@ from amends.schemas.rules.unanswered_pauses import read_prepared_success
 
 def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, idle_gaps: IdleGaps) -> None:
     """Apply a Timeout, unless it was appended too early or a later event has re-armed its timer."""
-    step = workflow.find(event.step_id) if event.step_id is not None else None
+    step = workflow.find(event.step_id)
     match event.kind:
         case TimeoutKind.HEARTBEAT | TimeoutKind.DEADLINE:
             reason = failure_detection.timeout_reason(workflow.header, event, idle_gaps, at_ms)

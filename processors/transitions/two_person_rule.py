@@ -111,7 +111,7 @@ def _needs_two(workflow: Workflow, event: Resolution, at_ms: int) -> bool:
     header = workflow.header
     if event.writer is not Party.PERSON or event.workflow_offset not in (UNKNOWN_OFFSET, header.started_offset):
         return False
-    step = workflow.find(event.step_id) if event.step_id is not None else None
+    step = workflow.find(event.step_id)
     contract = workflow.contract_of(step) if step is not None else None
     of_tool = () if contract is None else contract.second_person
     is_listed = not counts_as(event).isdisjoint((*of_tool, *policy_of(header).second_person))

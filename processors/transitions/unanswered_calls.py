@@ -24,7 +24,7 @@ _REASON = "the agent abandoned calls from which it got no result"
 def want_outcomes(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
     """Probe the listed steps although the workflow is still running. The agent waits for a status as of this event."""
     for step in _listed(workflow, event, RESOLVE):
-        step = step.with_reconciliation(probes_before=step.reconciliation.probes).with_inquiry(outcome_wanted=True)
+        step = step.with_all_probes_left().with_inquiry(outcome_wanted=True)
         workflow.put(step.with_inquiry(probe_at_once=True) if AT_ONCE in event.attributes else step)
     workflow.update_header(fenced_offset=offset)
 
@@ -42,7 +42,7 @@ def after_probe(step: Step, answer: Resolution) -> Step:
     if answer.probe_number is None or not step.inquiry.probe_at_once:
         return step
     step = step.with_inquiry(probe_at_once=False)
-    return step if answer.attempts else step.with_reconciliation(probes_before=step.reconciliation.probes)
+    return step if answer.attempts else step.with_all_probes_left()
 
 
 def note_reply(workflow: Workflow, event: WorkflowEvent, at_ms: int) -> None:

@@ -242,4 +242,4 @@ def lacks_undo_arguments(step: Step) -> bool:
 
 
 def _is_loss(step: Step) -> bool:
-    return step.undo is not None and step.undo.state is UndoState.LOSS
+    return step.undo_state is UndoState.LOSS

@@ -98,6 +98,7 @@ RESUMPTIONS_MAX = 16
 def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply a STARTED, which begins the workflow or asks to resume it."""
     header = workflow.header
+    attributes = event.attributes
     if header.phase is not Phase.NONE:  # the workflow exists; the status record tells the agent whether it resumed it
         workflow.update_header(asked_offset=offset)
         status_shards.invite(workflow, event)
@@ -111,14 +112,14 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
             status_shards.subscribe(workflow, event)
             failure_policy.take_over(workflow, truncate_text(event.instance), at_ms)
             _note_interruption(workflow, event)
-            if RETRY_WITHIN in event.attributes:
+            if RETRY_WITHIN in attributes:
                 waiting_jobs.read_options(workflow, event)
                 waiting_jobs.adopt_findings(workflow)
-                if read_rules(event.attributes) >= RULES_OF_1_0:  # an agent of 0.9.0 may have begun this job
+                if read_rules(attributes) >= RULES_OF_1_0:  # an agent of 0.9.0 may have begun this job
                     workflow.update_header(keeps_answer=True)
-        elif RETRY_WITHIN in event.attributes and waiting_jobs.is_waiting(workflow):
+        elif RETRY_WITHIN in attributes and waiting_jobs.is_waiting(workflow):
             workflow.update_header(armed_at_ms=at_ms)  # a retry has come, even if it must wait
-        if RETRY_WITHIN in event.attributes and header.finishes_calls:
+        if RETRY_WITHIN in attributes and header.finishes_calls:
             is_owner_silent = header.armed_offset < header.asked_offset or waiting_jobs.is_waiting(workflow)
             if is_owner_silent:
                 waiting_jobs.probe_open_calls(workflow)
@@ -130,19 +131,19 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
         started_at_ms=at_ms,
         phase=Phase.RUNNING,
         agent_id=truncate_text(event.agent_id),
-        tenant=truncate_text(event.attributes[TENANT]) if TENANT in event.attributes else "",
-        scope=truncate_text(event.attributes.get(SCOPE, "")),
+        tenant=truncate_text(attributes[TENANT]) if TENANT in attributes else "",
+        scope=truncate_text(attributes.get(SCOPE, "")),
         deadline_ms=event.deadline_ms,
         armed_offset=offset,
         armed_at_ms=at_ms,
         asked_offset=offset,
         traceparent=event.traceparent,
-        observe=event.attributes.get(MODE) == "observe",
+        observe=attributes.get(MODE) == "observe",
         policy=policy_text_to_store(event.policy),
         parent_link=child_side.parent_link_from(event),
         shards=status_shards.first_subscription(event),
-        keeps_answer=KEEPS_ANSWER in event.attributes,
-        rules=min(read_rules(event.attributes), CURRENT_RULES),
+        keeps_answer=KEEPS_ANSWER in attributes,
+        rules=min(read_rules(attributes), CURRENT_RULES),
         lease=replace(
             header.lease,
             instance=truncate_text(event.instance),
@@ -151,19 +152,19 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
     )
     if event.destroyed_by:
         workflow.update_relatives(destroyed_by=truncate_text(event.destroyed_by))
-    if SHARED in event.attributes and workflow.header.parent_link:
+    if SHARED in attributes and workflow.header.parent_link:
         workflow.update_relatives(sharing=Sharing())
-    if UNDONE_IDS in event.attributes:
-        workflow.update_job(undone_ids=event.attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX])
-    if UNDO_ABANDONED in event.attributes:
+    if UNDONE_IDS in attributes:
+        workflow.update_job(undone_ids=attributes[UNDONE_IDS][:UNDONE_IDS_LENGTH_MAX])
+    if UNDO_ABANDONED in attributes:
         workflow.update_chat(thread=find_thread(event))
-    if KEEPS_FINISHED in event.attributes:
+    if KEEPS_FINISHED in attributes:
         workflow.update_chat(keeps_finished=True)
-    if UNDO_FOR in event.attributes:
+    if UNDO_FOR in attributes:
         undo_for_ms = min(max(0, int_attribute(event, UNDO_FOR)), UNDO_FOR_MAX_MS)
         workflow.update_undo_request(undo_for_ms=undo_for_ms)
         undo_requests.apply_notes(workflow, event)
-    if event.attributes.get(ON_EXISTING) == RETRY or REMEMBER_FOR in event.attributes:
+    if attributes.get(ON_EXISTING) == RETRY or REMEMBER_FOR in attributes:
         waiting_jobs.read_options(workflow, event)
     if (unread := policy_error(workflow.header)) is not None:
         workflow.with_incident("policy_unreadable", f"{unread}; the default policy applies", offset, at_ms)
@@ -214,60 +215,23 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
 
 def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
     """Apply any WorkflowEvent other than STARTED."""
-    if NEWER_TASK in event.attributes and workflow.header.undo_request.undo_for_ms:
+    attributes = event.attributes
+    if NEWER_TASK in attributes and workflow.header.undo_request.undo_for_ms:
         undo_order.note_progress(workflow, event, offset, at_ms)
-    if UNDO_REQUEST in event.attributes:
+    if UNDO_REQUEST in attributes:
         undo_requests.apply_request(workflow, event, offset, at_ms)
         return
-    if BLOCKED in event.attributes:
+    if BLOCKED in attributes:
         _apply_refusal(workflow, event, offset, at_ms)
         return
-    if event.status is WorkflowStatus.HEARTBEAT and event.lease_ms and workflow.header.armed_offset == offset:
-        at_least_ms = (
-            workflow.header.lease.duration_ms if failure_detection.is_from_other_scope(workflow.header, event) else 0
-        )
-        workflow.update_lease(duration_ms=max(event.lease_ms, at_least_ms))
-    if event.status is WorkflowStatus.HEARTBEAT and workflow.header.armed_offset == offset:
-        _note_interruption(workflow, event)
-        if IF_UNANSWERED in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
-            workflow.update_lease(if_unanswered=event.attributes[IF_UNANSWERED])
-        if BOOKMARK in event.attributes:
-            workflow.update_chat(bookmark=truncate_text(event.attributes[BOOKMARK]))
-        if event.attributes:
-            undo_requests.apply_notes(workflow, event)
-        if REPLIES_WITHIN in event.attributes:
-            unanswered_calls.note_reply(workflow, event, at_ms)
-    if event.status is WorkflowStatus.HEARTBEAT and event.attributes:
-        shared_children.apply_heartbeat(workflow, event, offset, at_ms)
-        if INTERRUPTION in event.attributes and not failure_detection.is_from_other_scope(workflow.header, event):
-            interrupted_turns.mark(workflow, event.attributes[INTERRUPTION])
-        if KEEPS_ANSWER in event.attributes and workflow.header.phase is Phase.FINISHING:
-            workflow.update_header(keeps_answer=True)
-        if CHOICE in event.attributes:
-            workflow.update_job(has_choices=True)
-        if OWN_TABLE in event.attributes:
-            own_tables.note(workflow, event)
-        if COMMITTED in event.attributes:
-            own_tables.report_late_commit(workflow, event.attributes[COMMITTED], offset, at_ms)
-        if UNSURE_CHILD in event.attributes:
-            workflow.update_chat(unsure_child=truncate_text(event.attributes[UNSURE_CHILD]))
-        if LATER_WRITE in event.attributes:
-            write = LATER_WRITE_JSON.decode(event.attributes[LATER_WRITE])
-            if (step := workflow.find(write.step_id)) is not None:
-                put(workflow, later_writes.with_later_write(step, write), offset, at_ms)
-        if BUILT_ON in event.attributes:
-            unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
-    if event.status is WorkflowStatus.HEARTBEAT and RESOLVE in event.attributes:
-        unanswered_calls.want_outcomes(workflow, event, offset)
-        status_shards.invite(workflow, event)
-    if event.status is WorkflowStatus.HEARTBEAT and event.relative_calls:
-        relative_undos.hear(workflow, event.relative_calls, offset)
-        review_relative_calls(workflow, offset, at_ms)
-    if event.status is WorkflowStatus.SAVEPOINT:
+    status = event.status
+    if status is WorkflowStatus.HEARTBEAT:
+        _apply_heartbeat(workflow, event, offset, at_ms)
+    if status is WorkflowStatus.SAVEPOINT:
         rollback.take_savepoint(workflow, event.savepoint or "", event.epoch, offset, int_attribute(event, BEHIND))
         return
-    if event.status in (WorkflowStatus.CHILD_STARTED, WorkflowStatus.CHILD_CLOSED):
-        apply = parent_side.announced if event.status is WorkflowStatus.CHILD_STARTED else parent_side.answered
+    if status in (WorkflowStatus.CHILD_STARTED, WorkflowStatus.CHILD_CLOSED):
+        apply = parent_side.announced if status is WorkflowStatus.CHILD_STARTED else parent_side.answered
         child = apply(workflow, event, offset, at_ms)
         if child is not None:
             relative_undos.hear(workflow, event.relative_calls, offset)
@@ -279,10 +243,10 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.with_incident("stray", f"{parent} requested its rollback, but is not its parent", offset, at_ms)
             return
         child_side.asked(workflow, event, offset)
-        if UNDONE_BY in event.attributes:
-            undo_requests.accept_staying_calls(workflow, event.attributes[UNDONE_BY])
-        if WITHHELD_FOR in event.attributes:
-            undo_order.withhold(workflow, event.attributes[WITHHELD_FOR], offset, at_ms)
+        if UNDONE_BY in attributes:
+            undo_requests.accept_staying_calls(workflow, attributes[UNDONE_BY])
+        if WITHHELD_FOR in attributes:
+            undo_order.withhold(workflow, attributes[WITHHELD_FOR], offset, at_ms)
         relative_undos.hear(workflow, event.relative_calls, offset)
         review_relative_calls(workflow, offset, at_ms)
         review_deleting_undos(workflow, offset, at_ms)
@@ -291,28 +255,24 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
                 put(workflow, step, offset, at_ms)
         if shared_children.holds_request(workflow, offset, at_ms):
             return
-    if event.writer is Party.PERSON and EARLIER_WRITERS in event.attributes:
+    if event.writer is Party.PERSON and EARLIER_WRITERS in attributes:
         workflow.update_rollback(has_earlier_writers=True)
-    if (
-        event.status is WorkflowStatus.ROLLBACK_REQUESTED
-        and event.writer is not AGENT
-        and CHILD_SKIPS in event.attributes
-    ):
-        skips = event.attributes[CHILD_SKIPS]
+    if status is WorkflowStatus.ROLLBACK_REQUESTED and event.writer is not AGENT and CHILD_SKIPS in attributes:
+        skips = attributes[CHILD_SKIPS]
         workflow.update_relatives(child_skips=skips * (len(skips) <= CHILD_SKIPS_CHARACTERS_MAX))
     found = failure_detection.classify_event(workflow.header, event)
     if found is None:
-        if event.status is WorkflowStatus.FAILED and failure_detection.is_from_other_scope(workflow.header, event):
+        if status is WorkflowStatus.FAILED and failure_detection.is_from_other_scope(workflow.header, event):
             workflow.update_lease(has_ignored_failure=workflow.header.rules >= RULES_OF_1_0)
         if _waits_for_its_plan(event):
             workflow.update_header(fenced_offset=offset)
         return
     signal, reason = found
-    if event.status is WorkflowStatus.SUCCEEDED and workflow.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+    if status is WorkflowStatus.SUCCEEDED and workflow.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
         unanswered_calls.abandon_late(workflow, event, offset, at_ms)
     match failure_detection.action_for(workflow.header.phase, signal):
         case Action.TURN:
-            if event.status is WorkflowStatus.FAILED:
+            if status is WorkflowStatus.FAILED:
                 failure_policy.fail(workflow, FailedBy.ERROR, reason, offset, at_ms)
                 if workflow.unsure and workflow.is_rolled_back:
                     unanswered_calls.note_reply(workflow, event, at_ms)
@@ -325,23 +285,68 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             renew_probes(workflow)
             if workflow.header.lease.if_unanswered:
                 workflow.put_header(workflow.header.with_stop(None))
-            result_offset = locate_result(event, offset) if RESULT in event.attributes else NOWHERE
+            result_offset = locate_result(event, offset) if RESULT in attributes else NOWHERE
             workflow.update_header(phase=Phase.FINISHING)
             if result_offset != workflow.header.job.result_offset:
                 workflow.update_job(result_offset=result_offset)
             unanswered_calls.abandon(workflow, event, offset, at_ms)
             if workflow.header.lease.resumptions:
                 replaced_agents.claim(workflow, event)
-            if DOUBLED in event.attributes:
+            if DOUBLED in attributes:
                 completion.note_doubled(workflow, event)
             if workflow.header.job.retry_within_ms:
                 waiting_jobs.keep_earlier_calls(workflow)
-            if UNANSWERED in event.attributes and not workflow.header.observe:
-                caught_errors.note_unanswered(workflow, steps_in(event.attributes, UNANSWERED))
+            if UNANSWERED in attributes and not workflow.header.observe:
+                caught_errors.note_unanswered(workflow, steps_in(attributes, UNANSWERED))
         case Action.INCIDENT:
             workflow.with_incident("failed_after_success", f"it had succeeded; then {reason}", offset, at_ms)
         case Action.NOTHING:
             pass
+
+
+def _apply_heartbeat(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
+    """Store what a heartbeat reports. Some reports count only if it has renewed the lease."""
+    attributes = event.attributes
+    if workflow.header.armed_offset == offset:
+        if event.lease_ms:
+            is_from_other_scope = failure_detection.is_from_other_scope(workflow.header, event)
+            at_least_ms = workflow.header.lease.duration_ms if is_from_other_scope else 0
+            workflow.update_lease(duration_ms=max(event.lease_ms, at_least_ms))
+        _note_interruption(workflow, event)
+        if IF_UNANSWERED in attributes and not failure_detection.is_from_other_scope(workflow.header, event):
+            workflow.update_lease(if_unanswered=attributes[IF_UNANSWERED])
+        if BOOKMARK in attributes:
+            workflow.update_chat(bookmark=truncate_text(attributes[BOOKMARK]))
+        if attributes:
+            undo_requests.apply_notes(workflow, event)
+        if REPLIES_WITHIN in attributes:
+            unanswered_calls.note_reply(workflow, event, at_ms)
+    if attributes:
+        shared_children.apply_heartbeat(workflow, event, offset, at_ms)
+        if INTERRUPTION in attributes and not failure_detection.is_from_other_scope(workflow.header, event):
+            interrupted_turns.mark(workflow, attributes[INTERRUPTION])
+        if KEEPS_ANSWER in attributes and workflow.header.phase is Phase.FINISHING:
+            workflow.update_header(keeps_answer=True)
+        if CHOICE in attributes:
+            workflow.update_job(has_choices=True)
+        if OWN_TABLE in attributes:
+            own_tables.note(workflow, event)
+        if COMMITTED in attributes:
+            own_tables.report_late_commit(workflow, attributes[COMMITTED], offset, at_ms)
+        if UNSURE_CHILD in attributes:
+            workflow.update_chat(unsure_child=truncate_text(attributes[UNSURE_CHILD]))
+        if LATER_WRITE in attributes:
+            write = LATER_WRITE_JSON.decode(attributes[LATER_WRITE])
+            if (step := workflow.find(write.step_id)) is not None:
+                put(workflow, later_writes.with_later_write(step, write), offset, at_ms)
+        if BUILT_ON in attributes:
+            unanswered_calls.keep_built_on(workflow, event, offset, at_ms)
+    if RESOLVE in attributes:
+        unanswered_calls.want_outcomes(workflow, event, offset)
+        status_shards.invite(workflow, event)
+    if event.relative_calls:
+        relative_undos.hear(workflow, event.relative_calls, offset)
+        review_relative_calls(workflow, offset, at_ms)
 
 
 def _apply_refusal(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:

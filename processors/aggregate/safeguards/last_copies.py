@@ -75,7 +75,7 @@ def find_destroyer(workflow: WorkflowView, step: Step) -> str:
     """Name a call that may have destroyed the source of what `step` stored and is not being undone, or return ""."""
     lost = _not_undone(workflow)
     beyond_repair = workflow.safeguards.beyond_repair
-    if step.child is not None and step.undo is not None and step.undo.state is UNDO_DEAD:
+    if step.child is not None and step.undo_state is UNDO_DEAD:
         lost = {**lost, **_being_undone(workflow, ())}  # the undo order no longer holds this child back
     last = max(lost, key=lost.__getitem__, default=None)
     if last is not None and lost[last] > step.first_offset:

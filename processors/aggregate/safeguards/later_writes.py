@@ -22,7 +22,7 @@ def with_later_write(step: Step, write: LaterWrite) -> Step:
     """Return a step after a report of a later write. A write that begins after the undo has ended is safe."""
     writer = write.workflow_id, write.is_below_parent
     writers = tuple(each for each in step.later_writers if each != writer)
-    is_over = step.undo is not None and step.undo.state in CLOSED_UNDO
+    is_over = step.undo_state in CLOSED_UNDO
     return replace(step, later_writers=(*writers, writer) if write.stands and not is_over else writers)
 
 

@@ -14,13 +14,12 @@ from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state.base import truncate_text
 from amends.processors.model.state.step import ABSENT, Step
 from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, UNDONE, ClosedBy, Undo, UndoDecision
-from amends.processors.model.step_queries import call_status
+from amends.processors.model.step_queries import call_status, names_of_tries
 from amends.schemas._record import replace
-from amends.schemas.keys import retried_step
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 
 
-def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset: int, at_ms: int) -> list[Step]:
+def find_reverted(workflow: WorkflowView, step: Step, kind: str, by: str, offset: int) -> list[Step]:
     """Return the steps that change when an operator answers `mark_undone` to a step's incident of this kind."""
     by = truncate_text(by)
     if kind == ABANDONED_CALL and step.undo is None:
@@ -55,13 +54,9 @@ def _maybe_reverted(step: Step, by: str) -> Step:
 
 def _find_tries(workflow: WorkflowView, step: Step) -> list[Step]:
     """Return all steps that are tries of the same call as this one, including itself."""
-    names = _names(step)
-    return [other for other in workflow.steps if not names.isdisjoint(_names(other))]
-
-
-def _names(step: Step) -> set[str]:
-    return {step.step_id, *(retried_step(attempt.name) for attempt in step.attempts)} - {""}
+    names = names_of_tries(step)
+    return [other for other in workflow.steps if not names.isdisjoint(names_of_tries(other))]
 
 
 def _may_be_undone_later(step: Step) -> bool:
-    return call_status(step) is not ABSENT and (step.undo is None or step.undo.state not in CLOSED_UNDO)
+    return call_status(step) is not ABSENT and step.undo_state not in CLOSED_UNDO

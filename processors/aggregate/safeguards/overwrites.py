@@ -31,7 +31,7 @@ from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.same_record import made_record_of, may_be_same_record
 from amends.processors.model.state.step import ABSENT, Step
 from amends.processors.model.state.undo import UNDO_DUE
-from amends.processors.model.step_queries import call_status, find_open_incident
+from amends.processors.model.step_queries import call_status, find_open_incident, undo_terms_of
 from amends.schemas.contract import Effect, Idempotency
 
 _EARLIER_MAX = 64
@@ -98,7 +98,7 @@ def find_waiting(workflow: WorkflowView) -> dict[int, int]:
             changed |= (overwrote and is_changed) << number
         elif number in waiting:
             blocking |= overwrote << number
-        elif blocking and number in workflow.outstanding and step.undo is not None and step.undo.state is UNDO_DUE:
+        elif blocking and number in workflow.outstanding and step.undo_state is UNDO_DUE:
             removes = _removes(workflow, step)
             later = _find_related(workflow, step, blocking if overwrote else changed if removes else 0)
             if later is not None:
@@ -117,7 +117,7 @@ def _removes(workflow: WorkflowView, step: Step) -> bool:
     if step.effect is Effect.REVERSIBLE or step.number in workflow.safeguards.deleting:
         return True
     contract = workflow.contract_of(step)
-    undo = None if contract is None else contract.undo
+    undo = undo_terms_of(contract)
     return undo is not None and (undo.deletes_data or undo.idempotency is Idempotency.NATURAL)
 
 

@@ -35,7 +35,7 @@ from amends.processors.model.state.base import NOWHERE, truncate_text
 from amends.processors.model.state.relatives import HeardCall
 from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, Step
 from amends.processors.model.state.undo import UNDO_DUE, UndoState
-from amends.processors.model.step_queries import call_status, has_open_attempt, may_still_land
+from amends.processors.model.step_queries import call_status, has_open_attempt, may_still_land, undo_terms_of
 from amends.schemas.contract import Effect
 from amends.schemas.facts import RelativeCall
 from amends.schemas.rules.data_flow import UNKNOWN_ID, UndoTargetIds, bounded, newly_made, target_of
@@ -93,7 +93,7 @@ def _describe(workflow: WorkflowView, step: Step) -> HeardCall:
     undone = [
         s for s in undos if s.undo and s.undo.overlap.by_agent_at_ms and s.undo.covered_before == step.first_offset
     ]
-    is_left = bool(undone) or (step.undo is not None and step.undo.state is UndoState.LOSS)
+    is_left = bool(undone) or step.undo_state is UndoState.LOSS
     is_undone = is_marked and step.number not in workflow.outstanding and not is_left
     is_gone = (status is ABSENT or is_undone) and not may_still_land(step)
     stays = is_left or step.effect is Effect.IRREVERSIBLE or contract is None or contract.undo is None
@@ -199,7 +199,7 @@ def _calls_to_match(workflow: WorkflowView, step: Step, target: UndoTargetIds) -
 
 def _is_pending_child(other: Step, step: Step) -> bool:
     is_later_child = other.child is not None and other.first_offset > step.first_offset
-    return is_later_child and (other.undo is None or other.undo.state is UNDO_DUE)
+    return is_later_child and other.undo_state in (None, UNDO_DUE)
 
 
 def _calls_about(workflow: WorkflowView, step: Step, target: UndoTargetIds) -> list[HeardCall]:
@@ -247,7 +247,7 @@ def _target(workflow: WorkflowView, step: Step) -> UndoTargetIds | None:
     """Return the target of a step's undo, or None if it has no `agent_tool` or its arguments are not known."""
     contract = workflow.contract_of(step)
     flow = step.flow
-    terms = None if contract is None else contract.undo
+    terms = undo_terms_of(contract)
     if terms is None or not terms.agent_tool or flow is None or step.undo_arguments is None:
         return None
     return target_of(step.undo_arguments, terms.arguments, newly_made(flow.makes or (), flow.uses))

@@ -21,10 +21,9 @@ from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, PRESENT, Step
 from amends.processors.model.state.undo import UNDO_NOTHING, UNDONE, Danger
-from amends.processors.model.step_queries import call_status, generated_target
+from amends.processors.model.step_queries import call_status, generated_target, names_of_tries
 from amends.schemas.contract import Contract, Idempotency, UndoTerms, find_reads
 from amends.schemas.facts import Origin
-from amends.schemas.keys import retried_step
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 from amends.schemas.rules.data_flow import OWN_ID_NAMES, deciding, is_id_name
 
@@ -76,8 +75,7 @@ def _was_gone_before(other: Step, step: Step) -> bool:
 
 
 def _are_tries_of_one_call(one: Step, other: Step) -> bool:
-    ours, theirs = ({step.step_id, *(retried_step(a.name) for a in step.attempts)} - {""} for step in (one, other))
-    return not ours.isdisjoint(theirs)
+    return not names_of_tries(one).isdisjoint(names_of_tries(other))
 
 
 def _is_one_thing(step: Step, contract: Contract, terms: UndoTerms) -> bool:

@@ -65,7 +65,8 @@ def _find_danger(
     workflow: WorkflowView, step: Step, contract: Contract | None, undo: Undo, same: Step | None
 ) -> tuple[str, str]:
     """Return the first danger that no operator has overruled and a sentence about it, or two empty strings."""
-    if _may_be_anothers(step, contract) and Danger.NOT_OURS not in undo.decision.overruled:
+    overruled = undo.decision.overruled
+    if _may_be_anothers(step, contract) and Danger.NOT_OURS not in overruled:
         if is_doubted_refusal(step):
             return Danger.NOT_OURS, (
                 f"{step.tool_name} was refused, but its probe has found an effect under the call's key. Its client has "
@@ -81,7 +82,7 @@ def _find_danger(
             f"amends cannot tell whether {step.tool_name} made its effect or found it already there, so the undo may "
             "remove another caller's work"
         )
-    if same is not None and Danger.SAME_UNDO not in undo.decision.overruled:
+    if same is not None and Danger.SAME_UNDO not in overruled:
         return Danger.SAME_UNDO, (
             f"{step.tool_name} returned the same id as the call in step {same.step_id}, so its undo may repeat the "
             "undo of that step. It is needed only if both calls had an effect"
@@ -92,13 +93,13 @@ def _find_danger(
             "would revert that write too. If its value is to stay, accept the loss"
         )
     withheld_for = workflow.header.undo_request.withheld_for
-    if withheld_for and Danger.RELIED_ON not in undo.decision.overruled:
+    if withheld_for and Danger.RELIED_ON not in overruled:
         return Danger.RELIED_ON, (
             f"the application has asked to undo {step.tool_name}, but {withheld_for}, and may rely on "
             "this call. If it does, accept the loss"
         )
     number = step.number
-    if number in workflow.safeguards.deleting and Danger.LAST_COPY not in undo.decision.overruled:
+    if number in workflow.safeguards.deleting and Danger.LAST_COPY not in overruled:
         destroyer = find_destroyer(workflow, step)
         if destroyer and (undo.state is UNDO_DEAD or not _would_wait(workflow, step)):
             return Danger.LAST_COPY, (

@@ -19,7 +19,7 @@ from amends.processors.runtime.engine_switch import check_group_members
 from amends.processors.runtime.interfaces import StateMachineFactory
 from amends.processors.runtime.restore import bulk_read_settings
 from amends.processors.settings import ProcessorSettings
-from amends.processors.store.commit_markers import StateVersion, Value, VersionStamp
+from amends.processors.store.commit_markers import LateScan, StateVersion
 from amends.schemas.topics import FAUST
 
 logger = logging.getLogger(__name__)
@@ -56,10 +56,10 @@ class BrokerQueries:
 
     async def late_records(
         self, partition: int, since: int, version: StateVersion, goes_on: Callable[[int], bool]
-    ) -> tuple[list[tuple[bytes, Value, VersionStamp]], int, StateVersion]:
+    ) -> LateScan:
         """See `recovery.late_records`. `goes_on` is called from another thread."""
 
-        def read() -> tuple[list[tuple[bytes, Value, VersionStamp]], int, StateVersion]:
+        def read() -> LateScan:
             with PartitionReader(bulk_read_settings(self._kafka)) as reader:
                 return late_records(self._kafka, reader, partition, since, version, goes_on)
 

@@ -13,11 +13,11 @@ from dataclasses import dataclass
 from amends.kafka.errors import KafkaFault
 from amends.processors.engines.faust.checkpoints import FaustCheckpointWriter
 from amends.processors.runtime.restore import InterruptedTakeoverError
-from amends.processors.store.commit_markers import StateVersion, Value, VersionStamp
+from amends.processors.store.commit_markers import LateScan, StateVersion
 
 LateRecords = Callable[
     [int, int, StateVersion, Callable[[int], bool]],
-    Awaitable[tuple[list[tuple[bytes, Value, VersionStamp]], int, StateVersion]],
+    Awaitable[LateScan],
 ]
 """See `recovery.late_records`. The last argument returns False to cancel."""
 

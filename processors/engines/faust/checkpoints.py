@@ -18,7 +18,7 @@ from faust.types import EventT
 from amends.processors.engines.faust.recovery import FaustRecoveredPartition
 from amends.processors.runtime.interfaces import AFTER_CHECKPOINT, BEFORE_CHECKPOINT, EngineError, Faults
 from amends.processors.runtime.owned_partition import PendingCheckpoint, pace_ms
-from amends.processors.store.commit_markers import COMMIT_MARKER_KEY, StateVersion, Value, VersionStamp
+from amends.processors.store.commit_markers import COMMIT_MARKER_KEY, StampedRecords, StateVersion, VersionStamp
 
 LOOK_S = 0.003
 """Polling interval while a checkpoint waits for its output to be acknowledged."""
@@ -111,7 +111,7 @@ class FaustCheckpointWriter:
             self._due_at_ms = None
             self._begin(self._keep(self.owned.cut()))
 
-    def write_again(self, records: list[tuple[bytes, Value, VersionStamp]]) -> None:
+    def write_again(self, records: StampedRecords) -> None:
         """Queue records to be written again, unchanged, between two checkpoints."""
         self._again = records
 

@@ -29,10 +29,11 @@ from amends.processors.runtime.restore import (
 from amends.processors.store.commit_markers import (
     ABANDONED_KEY,
     ChangelogResolver,
+    LateScan,
     ResolvedChangelog,
+    StampedRecords,
     StateVersion,
     Value,
-    VersionStamp,
     read_stamp,
 )
 from amends.schemas.topics import FAUST
@@ -54,7 +55,7 @@ class FaustRecoveredPartition:
     owned: OwnedPartition
     era: int
     end: int
-    again: list[tuple[bytes, Value, VersionStamp]]
+    again: StampedRecords
     is_passed: bool = False
     contested: dict[bytes, Value] = field(default_factory=dict)
     committed_version: StateVersion | None = None
@@ -173,7 +174,7 @@ def late_records(
     since: int,
     version: StateVersion,
     progressed: Callable[[int], bool] = lambda _: True,
-) -> tuple[list[tuple[bytes, Value, VersionStamp]], int, StateVersion]:
+) -> LateScan:
     """Check a changelog partition for records from zombies, starting at offset `since`.
 
     One owner's versions never decrease. A decrease means that a zombie wrote a record or that a record was written

@@ -5,7 +5,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final, NamedTuple
 
-from amends.processors.model.state.base import NOWHERE, Row, StoredIncident, truncate_text
+from amends.processors.model.state.base import NOWHERE, Incidents, Row, truncate_text
 from amends.processors.model.state.relatives import ParentLink, Relatives
 from amends.processors.model.state.undo_request import UndoRequest
 from amends.schemas._record import replace
@@ -190,7 +190,7 @@ class Header(Row):
     shards: tuple[int, ...] = ()  # the status shards that get every status record, oldest first (`status_shards`)
 
     rollbacks: tuple[StoredRollback, ...] = ()  # in epoch order
-    incidents: tuple[StoredIncident, ...] = ()  # of the workflow itself, open or closed: the latest of each kind
+    incidents: Incidents = ()  # of the workflow itself
     unconfirmed: tuple[UnconfirmedDecision, ...] = ()  # oldest first
     parent_link: ParentLink | None = None  # None if it has no parent or is detached
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
-from amends.processors.model.state.base import NOWHERE, Row, StoredIncident
-from amends.processors.model.state.undo import Undo
+from amends.processors.model.state.base import NOWHERE, Incidents, Row
+from amends.processors.model.state.undo import Undo, UndoState
 from amends.schemas._record import replace
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Origin
@@ -102,6 +102,11 @@ class Reconciliation(Row):
     recheck_at_ms: int = 0  # when to probe again although no effect was found; 0: never (`late_findings`)
     reply_at_ms: int = 0  # what a probe finds after this may be the next try of the agent's caller; 0: no reply yet
     is_doubted: bool = False  # a refusal may have hidden an earlier try of its client (`doubted_refusals`)
+
+    @property
+    def counted_probes(self) -> int:
+        """How many probes count against the limit."""
+        return self.probes - self.probes_before
 
 
 class Inquiry(Row):
@@ -227,7 +232,7 @@ class Step(Row):
     outcome_offset: int = NOWHERE  # the event that holds its output
     undo_arguments: bytes | None = None
     undo: Undo | None = None
-    incidents: tuple[StoredIncident, ...] = ()  # open or closed: the latest of each kind
+    incidents: Incidents = ()
     origin: Origin = Origin.OWN  # which call made its effect
     generated_id: str = ""  # a digest of the undo's target, if that is an id that the service generated
     destroys: bool | None = None  # whether it destroys data; None if its contract does not say
@@ -251,6 +256,13 @@ class Step(Row):
     job: JobCall = JobCall()
     chat: ChatCall = ChatCall()
     decisions: StepDecisions = StepDecisions()
+
+    @property
+    def undo_state(self) -> UndoState | None:
+        return None if self.undo is None else self.undo.state
+
+    def with_all_probes_left(self) -> Step:
+        return self.with_reconciliation(probes_before=self.reconciliation.probes)
 
     def with_reconciliation(self, **changes: Any) -> Step:
         return replace(self, reconciliation=replace(self.reconciliation, **changes))

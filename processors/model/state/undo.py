@@ -61,6 +61,10 @@ class UndoFailures(Row):
     partial_warnings: UndoWarnings = NO_WARNINGS  # those in `partial`
     current_digest: str = ""  # of the value that its last failed comparison read
 
+    @property
+    def unexcused(self) -> int:
+        return self.counted - self.excused
+
 
 class Acceptance(Row):
     """An attempt that the service has accepted for later (HTTP 202)."""

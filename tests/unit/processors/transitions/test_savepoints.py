@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from tests.support.older_rows import encode_older_header
 from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
 
 from amends.processors.model.state.header import Header, RollbackDetails, StoredRollback
@@ -428,7 +429,7 @@ def test_partial_rollbacks_are_bounded_and_the_last_is_a_full_one(ledger: Ledger
 
 def test_an_old_header_without_stored_rollbacks_means_a_full_rollback() -> None:
     old = Header("w", 3, 1, Phase.TURNED, 1, rollback=RollbackDetails(at_ms=9, reason="the agent failed"))
-    data = encode_header(old)
+    data = encode_older_header(old)
     assert decode_header(data).rollbacks == (StoredRollback(0, -1, 9, "the agent failed"),)
     assert decode_header(encode_header(Header("w", 3, 1, Phase.RUNNING))).rollbacks == ()
 
