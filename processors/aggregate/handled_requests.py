@@ -24,7 +24,8 @@ from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
 def review(workflow: Workflow, offset: int, at_ms: int) -> bool:
     """Open or close the incidents of a successful workflow's handled requests. Return whether one is still pending."""
     is_pending = False
-    for step in [each for each in workflow.steps if each.handling.awaits_review and each.number not in workflow.marked]:
+    handled = (each for each in workflow.steps if each.handling.handled)
+    for step in [each for each in handled if each.handling.awaits_review and each.number not in workflow.marked]:
         status = call_status(step)
         if status is ABSENT or (status is PRESENT and step.origin is Origin.EXISTED):
             step = abandoned_steps.without_report(step, at_ms)

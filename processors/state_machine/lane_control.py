@@ -8,7 +8,7 @@ from decimal import Decimal
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
-from amends.processors.model.messages import LedgerRecord, OutputRecord, has_error
+from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.model.state.base import truncate_text
 from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.output.outbox import Outbox, open_incident_keys
@@ -166,7 +166,7 @@ class LaneControl:
         self.unserved.served(lane, record.offset, at_ms)
         self._unreadable.served(lane, event.workflow_id, at_ms)
         if isinstance(event, Resolution) or event.status not in _WITHOUT_HANDLER_CALL:
-            has_handler = not has_error(event, NO_HANDLER)
+            has_handler = event.error is None or event.error.type != NO_HANDLER
             self.unserved.answered(lane, slot, step, at_ms, has_handler=has_handler)
 
     def observe_operator(

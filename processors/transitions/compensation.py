@@ -258,7 +258,7 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         if step is not guarded:  # it may be due again
             step = guard_undo(workflow, step, contract, offset, at_ms)
         step = guard_reverted(workflow, step, offset, at_ms)
-    if step.undo_state is UNDO_DEAD:
+    if step.undo is not None and step.undo.state is UNDO_DEAD:
         step = _without_warning(step, at_ms)
     workflow.put(step)
     if workflow.coverage.is_used:

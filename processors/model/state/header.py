@@ -226,8 +226,8 @@ class Header(Row):
     @property
     def pause(self) -> AgentStop | None:
         """Return the pause that holds now, if there is one."""
-        stop = self.current_stop
-        return stop if stop is not None and stop.kind is StopKind.PAUSE else None
+        stop = self.lease.stop
+        return self.current_stop if stop is not None and stop.kind is StopKind.PAUSE else None
 
     @property
     def latest_reason(self) -> str:
