@@ -322,15 +322,15 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
     """Return an incident's text for operators: what happened, what was undone, what is open, and what to do."""
     header = workflow.header
     parts = [f"Why: {incident.reason.removesuffix('.')}."]
-    undo = step.undo
     if step is not None:
+        contract = workflow.contract_of(step)
         parts.append(f"Step {step.step_id} ({step.tool_name}, first seen at offset {step.first_offset}).")
-        if edit := describe_edit(step, workflow.contract_of(step)):
+        if edit := describe_edit(step, contract):
             parts.append(edit)
+        undo = step.undo
         if undo is not None and undo.started:
             last = "" if undo.failures.last_error in incident.reason else f"; last error: {undo.failures.last_error}"
             parts.append(f"Undo attempts used: {undo.failures.counted}{last}.")
-            contract = workflow.contract_of(step)
             if key := find_sent_key(step, contract):
                 parts.append(f"The undo's idempotency key: {key}.")
             if incident.closed_at_ms is None and Decision.RETRY in decisions_for(incident.kind):
