@@ -21,8 +21,26 @@ from typing import NamedTuple
 
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.step import WITHOUT_EFFECT, Attempt, AttemptState, CallStatus, Step
-from amends.processors.model.state.undo import ClosedBy, Undo, UndoState
+from amends.processors.model.state.step import (
+    ABSENT,
+    ATTEMPT_SUCCEEDED,
+    OPEN,
+    PRESENT,
+    UNKNOWN,
+    WITHOUT_EFFECT,
+    Attempt,
+    Step,
+)
+from amends.processors.model.state.undo import (
+    UNDO_DEAD,
+    UNDO_DUE,
+    UNDO_LOSS,
+    UNDO_NOTHING,
+    UNDONE,
+    ClosedBy,
+    Undo,
+    UndoState,
+)
 from amends.processors.model.step_queries import call_status, first_sent, has_open_attempt, outstanding_status
 from amends.processors.steps import call_attempts
 from amends.schemas._record import replace
@@ -37,7 +55,7 @@ class UndoneSpan(NamedTuple):
     since: int
     until: int
     by_agent_at_ms: int = 0
-    state: UndoState = UndoState.UNDONE  # LOSS if it is unknown whether the undo took effect
+    state: UndoState = UNDONE  # LOSS if it is unknown whether the undo took effect
 
 
 NO_END = 1 << 53
@@ -45,9 +63,9 @@ NO_END = 1 << 53
 
 def can_be_closed(workflow: WorkflowView, step: Step) -> bool:
     """Whether the step took effect, has no open attempt, and has no undo that is running or closed."""
-    if outstanding_status(step, workflow.contract_of(step)) is not CallStatus.PRESENT or has_open_attempt(step):
+    if outstanding_status(step, workflow.contract_of(step)) is not PRESENT or has_open_attempt(step):
         return False
-    return step.undo_state in (None, UndoState.DUE, UndoState.DEAD)
+    return step.undo_state in (None, UNDO_DUE, UNDO_DEAD)
 
 
 def is_being_reconciled(workflow: WorkflowView, call: Step, step: Step) -> bool:
@@ -55,8 +73,8 @@ def is_being_reconciled(workflow: WorkflowView, call: Step, step: Step) -> bool:
 
     It cannot wait for an earlier unknown call, because that call's re-send would wait for `step` in turn.
     """
-    reconciles = call_status(call) is CallStatus.UNKNOWN and call.number in workflow.marked and call.undo is None
-    return (reconciles and call.first_offset > step.first_offset) or call_status(call) is CallStatus.OPEN
+    reconciles = call_status(call) is UNKNOWN and call.number in workflow.marked and call.undo is None
+    return (reconciles and call.first_offset > step.first_offset) or call_status(call) is OPEN
 
 
 def list_agent_undos(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> Iterator[Step]:
@@ -77,14 +95,14 @@ def cancellers(workflow: WorkflowView, step: Step, *, vaguely: bool = False) -> 
     calls = list_agent_undos(workflow, step, vaguely=vaguely)
     made_at = first_sent(step)
     later = (call for call in calls if any(attempt.started_offset > made_at for attempt in effective_attempts(call)))
-    return [call for call in later if call_status(call) is not CallStatus.ABSENT]
+    return [call for call in later if call_status(call) is not ABSENT]
 
 
 def undone_span(canceller: Step) -> UndoneSpan:
     """Return where the agent's own undo took effect. Without a response, it may have landed after any later call."""
-    answered = (a.ended_offset for a in canceller.attempts if a.state is AttemptState.SUCCEEDED)
+    answered = (a.ended_offset for a in canceller.attempts if a.state is ATTEMPT_SUCCEEDED)
     until = max(min(answered, default=NO_END), canceller.outcome_offset)
-    state = UndoState.UNDONE if call_status(canceller) is CallStatus.PRESENT else UndoState.LOSS
+    state = UNDONE if call_status(canceller) is PRESENT else UNDO_LOSS
     return UndoneSpan(canceller.first_offset, until, canceller.first_at_ms, state)
 
 
@@ -95,14 +113,12 @@ def effective_attempts(step: Step) -> Iterator[Attempt]:
 
 def may_have_undone(workflow: WorkflowView, step: Step) -> bool:
     """Whether this call targets a step marked for compensation, and is unknown or has an open attempt."""
-    return (call_status(step) is CallStatus.UNKNOWN or has_open_attempt(step)) and bool(
-        workflow.coverage.undone_by(step)
-    )
+    return (call_status(step) is UNKNOWN or has_open_attempt(step)) and bool(workflow.coverage.undone_by(step))
 
 
 def may_have_undone_kept(workflow: WorkflowView, step: Step) -> bool:
     """Whether this call is open or unknown and targets a covering step that is not marked for compensation."""
-    return call_status(step) in (CallStatus.OPEN, CallStatus.UNKNOWN) and bool(workflow.coverage.kept_undone_by(step))
+    return call_status(step) in (OPEN, UNKNOWN) and bool(workflow.coverage.kept_undone_by(step))
 
 
 def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, at_ms: int) -> list[Step]:
@@ -134,7 +150,7 @@ def close_undone_by_agent(workflow: WorkflowView, canceller: Step, offset: int, 
             workflow.put(undone)
     if closed:
         evidence = "the agent undid earlier steps with it"
-        workflow.put(close_step(canceller, UndoneSpan(offset + 1, NOWHERE, state=UndoState.NOTHING), evidence, at_ms))
+        workflow.put(close_step(canceller, UndoneSpan(offset + 1, NOWHERE, state=UNDO_NOTHING), evidence, at_ms))
     return list(closed.values())
 
 
@@ -142,7 +158,7 @@ def _may_be_undone_twice(workflow: WorkflowView, step: Step) -> bool:
     """Whether an undo that awaits an operator may have worked, and a second one would do harm."""
     undo = step.undo
     contract = workflow.contract_of(step)
-    if undo is None or undo.state is not UndoState.DEAD or undo.done_from_attempt == NOWHERE:
+    if undo is None or undo.state is not UNDO_DEAD or undo.done_from_attempt == NOWHERE:
         return False
     return contract is not None and contract.undo is not None and contract.undo.idempotency is Idempotency.NEITHER
 
@@ -160,8 +176,8 @@ def certainly_targets(workflow: WorkflowView, canceller: Step, step: Step) -> bo
 def _is_kept_by_operator(canceller: Step) -> bool:
     """Whether an operator has decided to keep the effect that this call had, or may have had."""
     undo = canceller.undo
-    known = call_status(canceller) in (CallStatus.PRESENT, CallStatus.UNKNOWN)
-    return known and undo is not None and undo.state is UndoState.LOSS
+    known = call_status(canceller) in (PRESENT, UNKNOWN)
+    return known and undo is not None and undo.state is UNDO_LOSS
 
 
 def close_if_agent_undid(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> list[Step]:
@@ -175,7 +191,7 @@ def close_if_agent_undid(workflow: WorkflowView, step: Step, offset: int, at_ms:
 
 def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int, by: ClosedBy | None = None) -> Step:
     """Return the step with its undo and incidents closed, without running the undo. `how` becomes the evidence."""
-    evidence = f"possibly {how}" if span.state is UndoState.LOSS else how
+    evidence = f"possibly {how}" if span.state is UNDO_LOSS else how
     undo = step.undo or Undo()
     closed = replace(
         undo,
@@ -184,7 +200,7 @@ def close_step(step: Step, span: UndoneSpan, how: str, at_ms: int, by: ClosedBy 
         over_offset=span.until,
         evidence=evidence,
         warnings=NO_WARNINGS,
-        closed_by=None if span.state is UndoState.LOSS else by,
+        closed_by=None if span.state is UNDO_LOSS else by,
         version=undo.version + 1,
         overlap=replace(undo.overlap, by_agent_at_ms=span.by_agent_at_ms),
     )

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.step import PRESENT, AttemptState, Step
+from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, PRESENT, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas._record import replace
 from amends.schemas.contract import Contract, stays_after_undo, undo_reads_output
@@ -63,7 +63,7 @@ def _was_caught(workflow: Workflow, step: Step) -> bool:
     """Whether a try has gone on without the call's result. If that try ended instead, its retry may have looked."""
     if any(is_attempt_of(each.name, workflow.header.lease.instance) for each in step.attempts):
         return True
-    if not step.reconciliation.resends and any(each.state is AttemptState.SUCCEEDED for each in step.attempts):
+    if not step.reconciliation.resends and any(each.state is ATTEMPT_SUCCEEDED for each in step.attempts):
         return True  # an earlier try has got the result, and has rolled its record of it back
     regular = (each for it in workflow.steps[step.number :] if not it.job.is_on_error for each in it.attempts)
     later = {instance_of(each.name): each.started_offset for each in regular}  # by try

@@ -45,8 +45,22 @@ from amends.processors.aggregate.agent_undo import (
 from amends.processors.aggregate.safeguards.relative_undos import find_doubts
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.step import AttemptState, CallStatus, Step
-from amends.processors.model.state.undo import ClosedBy, Undo, UndoState
+from amends.processors.model.state.step import (
+    ATTEMPT_SUCCEEDED,
+    ATTEMPT_UNKNOWN,
+    PRESENT,
+    Step,
+)
+from amends.processors.model.state.undo import (
+    UNDO_DEAD,
+    UNDO_DUE,
+    UNDO_LOSS,
+    UNDO_NOTHING,
+    UNDO_OPEN,
+    UNDONE,
+    ClosedBy,
+    Undo,
+)
 from amends.processors.model.step_queries import (
     call_status,
     has_open_attempt,
@@ -72,11 +86,11 @@ def covers_now(workflow: WorkflowView, step: Step) -> bool:
     if contract is None or contract.undo is None or not contract.undo.covers or step.number not in workflow.outstanding:
         return False
     undo = step.undo
-    return undo is not None and (undo.state in (UndoState.DUE, UndoState.OPEN) or _may_have_taken(undo))
+    return undo is not None and (undo.state in (UNDO_DUE, UNDO_OPEN) or _may_have_taken(undo))
 
 
 def _may_have_taken(undo: Undo) -> bool:
-    return undo.state is UndoState.DEAD and undo.doubt
+    return undo.state is UNDO_DEAD and undo.doubt
 
 
 def is_covered_by_another(workflow: WorkflowView, step: Step) -> bool:
@@ -89,7 +103,7 @@ def waits_for_covering_undo(workflow: WorkflowView, step: Step) -> bool:
 
     An abandoned covering undo does not count, because the step's undo window keeps running while an operator decides.
     """
-    return any(c.undo is not None and c.undo.state is not UndoState.DEAD for c in _covering(workflow, step))
+    return any(c.undo is not None and c.undo.state is not UNDO_DEAD for c in _covering(workflow, step))
 
 
 def covering_chain(workflow: WorkflowView, step: Step, *, alone_too: bool = False) -> Iterator[Step]:
@@ -141,7 +155,7 @@ def _coverers(workflow: WorkflowView, step: Step, *, surely: bool = True) -> Ite
 
 def is_in_doubt(step: Step) -> bool:
     """Whether the step's undo is running or may have taken effect."""
-    return step.undo is not None and (step.undo.state is UndoState.OPEN or step.undo.doubt)
+    return step.undo is not None and (step.undo.state is UNDO_OPEN or step.undo.doubt)
 
 
 def let_settle_first(workflow: WorkflowView, step: Step) -> None:
@@ -157,7 +171,7 @@ def let_settle_first(workflow: WorkflowView, step: Step) -> None:
         settled_ms = max(settled_ms, given_up_ms + contract.undo.settle_ms, own.acceptance.until_ms)
     for coverer in may_cover(workflow, step) if settled_ms else ():
         undo = coverer.undo
-        if undo is not None and undo.state is UndoState.DUE and undo.not_before_ms < settled_ms:
+        if undo is not None and undo.state is UNDO_DUE and undo.not_before_ms < settled_ms:
             workflow.put(replace(coverer, undo=replace(undo, not_before_ms=settled_ms)))
 
 
@@ -172,7 +186,7 @@ def close_if_covered(workflow: WorkflowView, step: Step, at_ms: int) -> bool:
 
 
 def _has_taken(undo: Undo) -> bool:
-    return undo.state is UndoState.UNDONE or (undo.state is UndoState.NOTHING and undo.doubt)
+    return undo.state is UNDONE or (undo.state is UNDO_NOTHING and undo.doubt)
 
 
 def _taken_from(undo: Undo) -> int:
@@ -188,10 +202,10 @@ def _undoings(workflow: WorkflowView, step: Step, *, surely: bool = True) -> Ite
     for coverer in _coverers(workflow, step, surely=surely):
         undo = coverer.undo
         if undo is not None and (_has_taken(undo) or undo.overlap.by_agent_at_ms):
-            state = UndoState.UNDONE if _has_taken(undo) else UndoState.LOSS
+            state = UNDONE if _has_taken(undo) else UNDO_LOSS
             yield coverer, UndoneSpan(_taken_from(undo), undo.over_offset, undo.overlap.by_agent_at_ms, state)
     for coverer, canceller in _kept_and_cancelled(workflow, step, surely=surely):
-        is_sure = call_status(canceller) is CallStatus.PRESENT and workflow.coverage.each_send_names(canceller, coverer)
+        is_sure = call_status(canceller) is PRESENT and workflow.coverage.each_send_names(canceller, coverer)
         if is_sure and not _is_taken_back(workflow, canceller):
             yield coverer, undone_span(canceller)
         elif not is_being_reconciled(workflow, canceller, step):
@@ -207,7 +221,7 @@ def _is_taken_back(workflow: WorkflowView, canceller: Step) -> bool:
 
 def _is_kept(workflow: WorkflowView, step: Step) -> bool:
     """Whether amends leaves the step in place: it is not marked for compensation, or was accepted as a loss."""
-    is_lost = step.undo is not None and step.undo.state is UndoState.LOSS and not step.undo.overlap.by_agent_at_ms
+    is_lost = step.undo is not None and step.undo.state is UNDO_LOSS and not step.undo.overlap.by_agent_at_ms
     return is_lost or step.number not in workflow.marked
 
 
@@ -242,7 +256,7 @@ def _may_close_after_attempt(workflow: WorkflowView, step: Step) -> bool:
     contract = workflow.contract_of(step)
     if contract is None or contract.undo is None or not contract.undo.agent_tool:
         return False
-    return step.number in workflow.outstanding and call_status(step) is CallStatus.PRESENT and has_open_attempt(step)
+    return step.number in workflow.outstanding and call_status(step) is PRESENT and has_open_attempt(step)
 
 
 def may_be_undone_late(workflow: WorkflowView, step: Step, contract: Contract | None) -> bool:
@@ -275,12 +289,10 @@ def _was_made_before(step: Step, contract: Contract | None, span: UndoneSpan) ->
     if not span.by_agent_at_ms or contract is None:
         return True
     terms = contract.call
-    if terms.idempotency is Idempotency.KEY and any(
-        a.state is AttemptState.SUCCEEDED for a in effective_attempts(step)
-    ):
+    if terms.idempotency is Idempotency.KEY and any(a.state is ATTEMPT_SUCCEEDED for a in effective_attempts(step)):
         return True
     lands_ms = max(terms.settle_ms, terms.accepted_ms if does_calls_later(contract) else 0)
-    unknown = (a for a in effective_attempts(step) if a.state is AttemptState.UNKNOWN and not a.absent)
+    unknown = (a for a in effective_attempts(step) if a.state is ATTEMPT_UNKNOWN and not a.absent)
     return all(attempt.ended_at_ms + lands_ms <= span.by_agent_at_ms for attempt in unknown)
 
 
@@ -294,7 +306,7 @@ def with_doubt(workflow: WorkflowView, step: Step, offset: int, at_ms: int) -> S
     key does not protect against another step's undo.
     """
     undo = step.undo
-    if undo is None or undo.state is not UndoState.DUE:
+    if undo is None or undo.state is not UNDO_DUE:
         return step
     others = {other.number for other in _perhaps_undone_with(workflow, step, undo)}
     calls = [f"{workflow.steps[number].tool_name} (step {workflow.steps[number].step_id})" for number in sorted(others)]
@@ -310,7 +322,7 @@ def raced_its_undo(step: Step) -> bool:
     undo = step.undo
     if undo is None or not _has_taken(undo):
         return False
-    answered = (a for a in step.attempts if a.state is AttemptState.SUCCEEDED and not is_covered(a, undo))
+    answered = (a for a in step.attempts if a.state is ATTEMPT_SUCCEEDED and not is_covered(a, undo))
     return all(attempt.started_offset < undo.over_offset for attempt in answered)
 
 

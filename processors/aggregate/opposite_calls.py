@@ -13,7 +13,7 @@ from amends.processors.aggregate.agent_undo import UndoneSpan, can_be_closed, cl
 from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.step import Step
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.undo import UNDO_NOTHING
 from amends.schemas.rules.data_flow import BACKWARD, CREATES, DELETES, FORWARD, UNKNOWN_ID
 
 _OPPOSITE = {FORWARD: BACKWARD, BACKWARD: FORWARD}
@@ -31,7 +31,7 @@ def close_opposite_calls(workflow: WorkflowView, offset: int, at_ms: int) -> Non
         first = max(latest, key=lambda each: each.first_offset, default=None)
         change = _read_change(workflow, step)
         if first and change and _read_change(workflow, first) == _OPPOSITE[change[:2]] + change[2:]:
-            span = UndoneSpan(offset + 1, NOWHERE, state=UndoState.NOTHING)
+            span = UndoneSpan(offset + 1, NOWHERE, state=UNDO_NOTHING)
             for each, other in ((first, step), (step, first)):
                 workflow.put(close_step(each, span, f"it cancels out with step {other.step_id}", at_ms))
             for name in _list_resources(first):
@@ -44,7 +44,7 @@ def close_opposite_calls(workflow: WorkflowView, offset: int, at_ms: int) -> Non
 def _close_lifetimes(workflow: WorkflowView, marked: list[Step], offset: int, at_ms: int) -> None:
     """Close all calls on an object that marked steps have created and deleted. The agent saw nobody else use it."""
     lives: dict[str, list[Step]] = {}
-    span = UndoneSpan(offset + 1, NOWHERE, state=UndoState.NOTHING)
+    span = UndoneSpan(offset + 1, NOWHERE, state=UNDO_NOTHING)
     for step in marked:
         change = step.flow.makes[0] if step.flow and step.flow.makes else ""
         stage = change[:2]

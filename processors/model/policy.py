@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from amends.processors.model.idle_gaps import IdleGaps
-from amends.processors.model.state.header import Header
+from amends.processors.model.state.header import RUNNING, Header
 from amends.processors.model.state.step import Step
-from amends.schemas.commands import Phase
 from amends.schemas.contract import Around, Contract, Effect
 from amends.schemas.policy import DEFAULT, Policy, UnreadablePolicy, decode_policy
 
@@ -62,7 +61,7 @@ def finish_due_ms(header: Header) -> int:
 
 def is_being_finished(header: Header) -> bool:
     """Whether an agent is finishing a workflow that failed past its pivot, and no overrun has been reported yet."""
-    if not header.failures.finishing_since_ms or header.lease.awaits_agent or header.phase is not Phase.RUNNING:
+    if not header.failures.finishing_since_ms or header.lease.awaits_agent or header.phase is not RUNNING:
         return False
     closed = (incident.closed_at_ms for incident in header.incidents if incident.kind == "unfinished")
     return all(closed_ms is not None and closed_ms < finish_due_ms(header) for closed_ms in closed)

@@ -177,7 +177,7 @@ def _took_the_key(step: Step, undo: Undo, contract: Contract) -> bool:
     does_nothing_twice = contract.undo is not None and contract.undo.idempotency is Idempotency.NATURAL
     if undo.state is UNDONE and (step.present or not (does_nothing_twice or contract.restores == COMPARE)):
         return True
-    return any(a.state is AttemptState.SUCCEEDED and is_covered(a, undo) for a in step.attempts)
+    return any(a.state is ATTEMPT_SUCCEEDED and is_covered(a, undo) for a in step.attempts)
 
 
 def is_marked(step: Step, rollbacks: tuple[StoredRollback, ...]) -> bool:
@@ -246,7 +246,7 @@ def settles_at_ms(step: Step, contract: Contract | None) -> int:
     if contract is None:
         return _settled_ms(step, DEFAULT_SETTLE_MS, DEFAULT_SETTLE_MS)
     known = contract.call.idempotency is Idempotency.KEY
-    happened = known and (step.present or any(a.state is AttemptState.SUCCEEDED for a in step.attempts))
+    happened = known and (step.present or any(a.state is ATTEMPT_SUCCEEDED for a in step.attempts))
     settle_ms = contract.call.settle_ms
     return _settled_ms(step, settle_ms, settle_ms if happened else max(settle_ms, contract.call.accepted_ms))
 

@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from amends.processors.model.state.base import StoredIncident
 from amends.processors.model.state.step import Step
-from amends.processors.model.state.undo import CLOSED_UNDO, UndoState
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN
 from amends.processors.model.step_queries import find_open_incident
 from amends.schemas.contract import Contract
 
@@ -55,7 +55,7 @@ def next_at_ms(step: Step, contract: Contract | None) -> int | None:
     reconciliation decides what happens to the step.
     """
     undo = step.undo
-    if undo is not None and undo.state in (UndoState.OPEN, UndoState.DEAD):
+    if undo is not None and undo.state in (UNDO_OPEN, UNDO_DEAD):
         return None
     if warning(step) is None:
         return warned_at_ms(step, contract)

@@ -15,10 +15,10 @@ from amends.processors.model.amounts import step_attributes
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord, OutputName, OutputRecord
 from amends.processors.model.state.base import NOWHERE, StoredIncident
-from amends.processors.model.state.header import CLOSED_PHASES
+from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED
 from amends.processors.model.state.relatives import ParentLink, ParentRequest
 from amends.processors.model.state.step import Step
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.model.step_queries import undo_arguments_for
 from amends.processors.output import summaries
 from amends.processors.output.status import StatusSignature, build_status_record, status_signature
@@ -37,7 +37,6 @@ from amends.schemas.commands import (
     DeadLetter,
     Incident,
     IncidentState,
-    Phase,
     ProbeCommand,
     ResendCommand,
     UndoCommand,
@@ -129,16 +128,17 @@ class Outbox:
             made: The workflow's plan, or None if there is nothing to plan.
         """
         self._publish_status(workflow, sent, now_ms)
-        if workflow.with_incidents or workflow.header.incidents:
+        header = workflow.header
+        if workflow.with_incidents or header.incidents:
             self._incidents(workflow, sent, now_ms)
-        if workflow.header.parent_link is not None:
-            self._answers(workflow, workflow.header.parent_link, sent, now_ms)
-        if workflow.header.undo_request.order is not None:
+        if header.parent_link is not None:
+            self._answers(workflow, header.parent_link, sent, now_ms)
+        if header.undo_request.order is not None:
             self._tell_older_tasks(workflow, sent, now_ms)
         wake_ms = None if made is None else self._commands(workflow, sent, made, now_ms)
-        if workflow.header.phase in CLOSED_PHASES and (made is None or not made.commands):
+        if header.phase in CLOSED_PHASES and (made is None or not made.commands):
             sent.commands.clear()
-            for lane in [lane for key, lane in self.lanes_missing if key == workflow.header.workflow_id]:
+            for lane in [lane for key, lane in self.lanes_missing if key == header.workflow_id]:
                 self._lane_missing(workflow, lane, IncidentState.CLOSED, now_ms)  # no undo waits for the lane any more
         return wake_ms
 
@@ -160,7 +160,7 @@ class Outbox:
     def _publish_status(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
         header = workflow.header
         signature = status_signature(workflow)
-        if signature == sent.echo or header.phase is Phase.NONE or header.superseded:
+        if signature == sent.echo or header.phase is NOT_STARTED or header.superseded:
             return  # only the newest run of an id publishes its status
         sent.echo = signature
         status = build_status_record(workflow, now_ms)
@@ -211,11 +211,11 @@ class Outbox:
         if signature.is_outstanding:
             asked = {OUTSTANDING_UNDO: "true"}
         if signature.acknowledged_by:
-            asked = {**asked, ACKNOWLEDGED_BY: signature.acknowledged_by}
+            asked[ACKNOWLEDGED_BY] = signature.acknowledged_by
         if by and incident.closed_at_ms is not None:
-            asked = {**asked, DECIDED_BY: by}
+            asked[DECIDED_BY] = by
         if header.tenant:
-            asked = {**asked, TENANT: header.tenant}
+            asked[TENANT] = header.tenant
         contract = workflow.contract_of(step) if step is not None else None
         record = Incident(
             incident_id=name,
@@ -237,14 +237,14 @@ class Outbox:
             closed_by=_closed_by(incident, by),
             attributes={**asked, **two_person_rule.attributes_of(waiting), **step_attributes(step)},
         )
-        self._send(self.config.topics.incidents, record, name, now_ms, None)
+        self.tell(record, now_ms)
 
     def _dead_letter(
         self, workflow: Workflow, step: Step, incident: StoredIncident, name: str, sent: SentRecords, now_ms: int
     ) -> None:
         undo = step.undo
         contract = workflow.contract_of(step)
-        if undo is None or undo.state is not UndoState.DEAD or contract is None:
+        if undo is None or undo.state is not UNDO_DEAD or contract is None:
             return
         if (step.step_id, incident.version) in sent.dead:
             return
@@ -286,8 +286,7 @@ class Outbox:
                 **step_attributes(step),
             },
         )
-        topic = self.config.topics.undo_dead_letters(lane) if lane in self.config.lanes else ""
-        if not topic:
+        if lane not in self.config.lanes:
             return
         headers = (
             # The processor never learns a command's offset, so these locate the ledger event that ended the undo.
@@ -306,7 +305,7 @@ class Outbox:
             ("amends-incident-id", name.encode()),
             ("amends-idempotency-key", letter.key.encode()),
         )
-        self._send(topic, letter, header.workflow_id, now_ms, headers=headers)
+        self._send(self.config.topics.undo_dead_letters(lane), letter, header.workflow_id, now_ms, headers=headers)
 
     def partition_incident(self, partition: int, record: LedgerRecord, reason: str) -> None:
         """Open an incident for a record that cannot be attributed to any workflow."""
@@ -324,7 +323,7 @@ class Outbox:
             self.tell(replace(closed, folded_to=offset, attributes={DECIDED_BY: by}), at_ms)
 
     def tell(self, incident: Incident, now_ms: int) -> None:
-        """Publish an incident that belongs to no workflow."""
+        """Publish an incident under its id."""
         self._send(self.config.topics.incidents, incident, incident.incident_id, now_ms, None)
 
     def tell_shared(self, incident: Incident, now_ms: int) -> None:
@@ -348,8 +347,8 @@ class Outbox:
             return until_ms
         if command.lane not in self.config.lanes:
             self._lane_missing(workflow, command.lane, IncidentState.OPEN, now_ms)
-            sent.commands[name] = now_ms + self.config.lane_again_ms
-            return now_ms + self.config.lane_again_ms
+            again_ms = sent.commands[name] = now_ms + self.config.lane_again_ms
+            return again_ms
         if self.lanes_missing:
             self._lane_missing(workflow, command.lane, IncidentState.CLOSED, now_ms)
         again_ms = now_ms + self.config.command_repeat_ms
@@ -432,7 +431,7 @@ class Outbox:
         header = workflow.header
         for lane in [lane for workflow_id, lane in self.lanes_missing if workflow_id == header.workflow_id]:
             self._lane_missing(workflow, lane, IncidentState.CLOSED, now_ms)
-        if header.phase is Phase.NONE or header.superseded:
+        if header.phase is NOT_STARTED or header.superseded:
             return
         headers = (
             ("amends-workflow-offset", str(header.started_offset).encode()),

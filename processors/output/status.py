@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from amends.processors.aggregate import own_tables
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE
+from amends.processors.model.state.header import RUNNING, SUCCEEDED
 from amends.processors.model.state.step import NO_EFFECT, Step
 from amends.processors.model.state.undo import UNDONE
 from amends.processors.model.state.undo_request import Progress
@@ -69,14 +70,12 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
     dead = len(workflow.abandoned)
     open_undos = _open_undos(workflow, dead) if header.rollbacks else 0
-    is_being_refused = header.rollback.refusal and header.phase is Phase.RUNNING  # the event that ends it is on its way
+    is_being_refused = header.rollback.refusal and header.phase is RUNNING  # the event that ends it is on its way
     reported = summaries.reported_steps(workflow)
     attributes = status_attributes(workflow, is_lookup=is_lookup)
     if header.chat.thread and header.rollbacks:
         attributes[ROLLED_BACK_AT] = str(header.rollback.at_ms)
-    may_be_idle = header.phase is Phase.SUCCEEDED or (
-        header.undo_request.undo_for_ms and header.phase is Phase.COMPENSATED
-    )
+    may_be_idle = header.phase is SUCCEEDED or (header.undo_request.undo_for_ms and header.phase is Phase.COMPENSATED)
     if header.chat.thread and may_be_idle and all(each.effect is NO_EFFECT for each in workflow.steps):
         attributes[NO_EFFECTS] = "true"
     lists_steps = goes_on or (header.rollbacks and not open_undos)

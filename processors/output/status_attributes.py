@@ -6,8 +6,9 @@ from amends.processors.aggregate import cut_off_calls
 from amends.processors.aggregate.skipped_work import list_skipped_tools, list_undone_items, list_undone_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import describe_rest
+from amends.processors.model.state.header import RUNNING, SUCCEEDED
 from amends.processors.model.state.step import ABSENT, OPEN, PRESENT, Step
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.undo import UNDO_NOTHING
 from amends.processors.model.step_queries import call_status, has_undone_any, is_provisional
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions.undo_requests import build_offer
@@ -39,7 +40,7 @@ _TOOLS_MAX = 10
 def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer: bool = True) -> dict[str, str]:
     """Return the attributes of the workflow's status record."""
     header = workflow.header
-    found = {RULES: str(CURRENT_RULES)} if header.phase is Phase.RUNNING else {}
+    found = {RULES: str(CURRENT_RULES)} if header.phase is RUNNING else {}
     if header.lease.stop is not None and (pause := header.pause) is not None:
         until_ms = header.armed_at_ms + header.lease.duration_ms
         found |= {PAUSED: pause.detail, PAUSED_UNTIL: str(until_ms)}
@@ -53,7 +54,7 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
             is_early = listed == Finding.PENDING and step.inquiry.probe_at_once
             for name in (listed, AT_ONCE) if is_early else filter(None, (listed,)):
                 found[name] = f"{found.get(name, '')} {step.step_id}".lstrip()
-    if header.keeps_answer and header.incidents and header.phase is Phase.SUCCEEDED:
+    if header.keeps_answer and header.incidents and header.phase is SUCCEEDED:
         accepted = (step for step in workflow.steps if any(attempt.accepted for attempt in step.attempts))
         if refused := [step.tool_name for step in accepted if call_status(step) is ABSENT]:
             found[REFUSED_LATER] = " ".join(refused[:_TOOLS_MAX])
@@ -74,9 +75,7 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
     if request.undone_by:
         found[UNDONE_BY] = request.undone_by
         tried = (step for step in workflow.steps if step.undo and step.undo.started and not step.undo.doubt)
-        idle = [
-            step for step in tried if step.target.recreated_by or (step.undo and step.undo.state is UndoState.NOTHING)
-        ]
+        idle = [step for step in tried if step.target.recreated_by or step.undo_state is UNDO_NOTHING]
         if names := " ".join(shorten(step.step_id) for step in idle[:CALLS_MAX]):
             found[NOT_FOUND] = names
         if names := " ".join(shorten(it.step_id) for it in workflow.steps if it.target.has_new_id):
@@ -89,17 +88,13 @@ def status_attributes(workflow: Workflow, *, is_lookup: bool = False, has_offer:
         found[OBJECTION] = request.objection
     if header.rollback.is_revoked:
         found[REVOKED] = "true"
-    may_be_retried = (
-        header.asked_offset != header.started_offset or header.job.retry_within_ms or header.job.remember_for_ms
-    )
-    if may_be_retried or header.job.undone_ids or header.job.undone_tools:
+    job = header.job
+    may_be_retried = header.asked_offset != header.started_offset or job.retry_within_ms or job.remember_for_ms
+    if may_be_retried or job.undone_ids or job.undone_tools:
         found |= _describe_job(workflow)
-    if header.relatives.sharing is not None:
-        found |= {
-            SHARED: header.relatives.sharing.verdict,
-            CALLERS: CALLERS_JSON.encode(list(header.relatives.sharing.callers)),
-        }
-    if header.is_reviewing and header.phase is Phase.SUCCEEDED:
+    if (sharing := header.relatives.sharing) is not None:
+        found |= {SHARED: sharing.verdict, CALLERS: CALLERS_JSON.encode(list(sharing.callers))}
+    if header.is_reviewing and header.phase is SUCCEEDED:
         unsure = (workflow.steps[number] for number in sorted(workflow.expected()))
         if pending := " ".join(step.step_id for step in unsure if workflow.needs_outcome(step)):
             found[Finding.PENDING.value] = pending
@@ -114,19 +109,20 @@ def _describe_job(workflow: Workflow) -> dict[str, str]:
     """Return what a job's tries need to know of this run and the earlier ones."""
     header = workflow.header
     found = {}
-    undone_ids = header.job.undone_ids
+    job = header.job
+    undone_ids = job.undone_ids
     if header.asked_offset != header.started_offset:  # a retry has asked
         found[TAKEOVER] = find_takeover(workflow)
     if workflow.is_stalled and (header.phase is Phase.TURNED or found.get(TAKEOVER) == LATER):
         found[STALLED] = "true"
-    if (header.job.retry_within_ms or header.job.remember_for_ms) and header.parent_link and header.parent_link.asks:
+    if (job.retry_within_ms or job.remember_for_ms) and header.parent_link and header.parent_link.asks:
         found[WITH_PARENT] = "true"
     if header.phase is Phase.COMPENSATED:
         undone = (step for step in workflow.steps if step.generated_id and has_undone_any(step))
         undone_ids = "".join(name_undone_call(step.generated_id, step.call_digest) for step in undone) + undone_ids
         found[UNDONE_TOOLS] = list_undone_tools(workflow)
         found[UNDONE_ITEMS] = list_undone_items(workflow)
-    elif header.phase is Phase.SUCCEEDED and header.job.undone_tools:
+    elif header.phase is SUCCEEDED and job.undone_tools:
         found[UNDONE_TOOLS] = list_skipped_tools(workflow)
     found[UNDONE_IDS] = undone_ids[:UNDONE_IDS_LENGTH_MAX]
     return {name: value for name, value in found.items() if value}

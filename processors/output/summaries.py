@@ -9,9 +9,27 @@ from amends.processors.aggregate.undo_rechecks import can_recheck, may_land_afte
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import describe_edit, find_share
 from amends.processors.model.state.base import StoredIncident, truncate_text
-from amends.processors.model.state.header import Header
-from amends.processors.model.state.step import ABSENT, ATTEMPT_UNKNOWN, PRESENT, AttemptState, CallStatus, Step
-from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, ClosedBy, UndoState
+from amends.processors.model.state.header import FINISHING, NOT_STARTED, Header
+from amends.processors.model.state.step import (
+    ABSENT,
+    ATTEMPT_UNKNOWN,
+    NO_EFFECT,
+    OPEN,
+    PRESENT,
+    UNKNOWN,
+    AttemptState,
+    Step,
+)
+from amends.processors.model.state.undo import (
+    CLOSED_UNDO,
+    UNDO_DEAD,
+    UNDO_DUE,
+    UNDO_LOSS,
+    UNDO_NOTHING,
+    UNDO_OPEN,
+    UNDONE,
+    ClosedBy,
+)
 from amends.processors.model.step_queries import (
     call_status,
     find_open_incident,
@@ -54,18 +72,18 @@ _NO_KEY_TO_FIND = (
 )
 
 _OF_CALL = {
-    CallStatus.PRESENT: "happened",
-    CallStatus.OPEN: "still open",
-    CallStatus.UNKNOWN: "may have happened: being checked",
-    CallStatus.ABSENT: "did not happen",
+    PRESENT: "happened",
+    OPEN: "still open",
+    UNKNOWN: "may have happened: being checked",
+    ABSENT: "did not happen",
 }
 _OF_UNDO = {
-    UndoState.DUE: "waits to be undone",
-    UndoState.OPEN: "is being undone",
-    UndoState.DEAD: "NOT undone: a person must decide",
-    UndoState.UNDONE: "undone",
-    UndoState.NOTHING: "there was nothing to undo",
-    UndoState.LOSS: "not undone: the loss was accepted",
+    UNDO_DUE: "waits to be undone",
+    UNDO_OPEN: "is being undone",
+    UNDO_DEAD: "NOT undone: a person must decide",
+    UNDONE: "undone",
+    UNDO_NOTHING: "there was nothing to undo",
+    UNDO_LOSS: "not undone: the loss was accepted",
 }
 
 
@@ -109,8 +127,8 @@ def _is_gone(step: Step) -> bool:
     if step.origin is Origin.EXISTED:
         return True
     if step.undo is None:
-        return call_status(step) is CallStatus.ABSENT
-    return step.undo.state in (UndoState.UNDONE, UndoState.NOTHING) and not any(find_undo_warnings(step))
+        return call_status(step) is ABSENT
+    return step.undo.state in (UNDONE, UNDO_NOTHING) and not any(find_undo_warnings(step))
 
 
 def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
@@ -119,7 +137,7 @@ def _is_withdrawn(workflow: Workflow, step: Step) -> bool:
     That applies to an unclassified step and to a try of a proxied call. "Did not happen" would mislead the model.
     It also applies to a step that only counts a sub-agent's call for its parent, since the child workflow is listed.
     """
-    if step.effect is Effect.NONE and step.call_id.startswith(CREDIT_PREFIX):
+    if step.effect is NO_EFFECT and step.call_id.startswith(CREDIT_PREFIX):
         return True
     if {attempt.state for attempt in step.attempts} != {AttemptState.NOT_EXECUTED}:
         return False
@@ -137,7 +155,7 @@ def reported_steps(workflow: Workflow) -> list[Step]:
     waits for one rollback may see only the report of the next. Abandoned calls are always listed.
     """
     header = workflow.header
-    lists_all = workflow.is_rolled_back or (not header.rollbacks and header.phase is Phase.FINISHING)
+    lists_all = workflow.is_rolled_back or (not header.rollbacks and header.phase is FINISHING)
     if not (lists_all or header.rollbacks):
         return []
     newest_first = [workflow.steps[number] for _, number in reversed(workflow.order)]
@@ -201,8 +219,8 @@ def fate(workflow: Workflow, step: Step) -> str:
         what = ABSENT if marked else call_status(step)
     if step.origin is Origin.EXISTED:
         return "found its effect already there: nothing to undo"
-    if what is ABSENT and step.effect is Effect.NONE and call_status(step) is not ABSENT:
-        return _OF_UNDO[UndoState.NOTHING]
+    if what is ABSENT and step.effect is NO_EFFECT and call_status(step) is not ABSENT:
+        return _OF_UNDO[UNDO_NOTHING]
     if what is ABSENT and (undo is None or undo.state not in CLOSED_UNDO):
         return (
             "no effect was found"
@@ -234,7 +252,7 @@ def fate(workflow: Workflow, step: Step) -> str:
     if undo.edit.arguments:
         outcome += describe_share(workflow, step)
     later_update, recount = find_undo_warnings(step)
-    if undo.state is UndoState.LOSS and (later_update or recount):
+    if undo.state is UNDO_LOSS and (later_update or recount):
         outcome += ". A part was undone"
     if later_update:
         outcome += ", but needs a check: another writer may have set the same rows"
@@ -287,7 +305,7 @@ def find_sent_key(step: Step, contract: Contract | None) -> str:
     terms = undo_terms_of(contract)
     if undo is None or terms is None or terms.idempotency is not Idempotency.KEY or not undo.started:
         return ""
-    was_only_deferred = undo.state in (UndoState.DUE, UndoState.DEAD) and not (undo.failures.counted or undo.doubt)
+    was_only_deferred = undo.state in (UNDO_DUE, UNDO_DEAD) and not (undo.failures.counted or undo.doubt)
     return "" if was_only_deferred else undo_key(step.step_id, undo.generation)
 
 
@@ -342,7 +360,7 @@ def incident_detail(workflow: Workflow, step: Step | None, incident: StoredIncid
                     terms = undo_terms_of(contract)
                     is_natural = terms is not None and terms.idempotency is Idempotency.NATURAL
                     parts.append(_SAFE_TO_REPEAT if is_natural else _NO_KEY_TO_FIND)
-    if header.phase is not Phase.NONE:
+    if header.phase is not NOT_STARTED:
         when = "opened" if incident.closed_at_ms is None else "closed"
         parts.append(f"Agent {header.agent_id or '(unnamed)'}, ledger offset {header.started_offset}.")
         parts += [f"When this was {when}:", *workflow_report(workflow).split("\n")]

@@ -23,7 +23,7 @@ from amends.processors.model.messages import OutputName, RepeatTimes
 from amends.processors.model.same_record import may_touch_the_same
 from amends.processors.model.state.base import NOWHERE
 from amends.processors.model.state.header import CLOSED_PHASES
-from amends.processors.model.state.step import ATTEMPT_UNKNOWN, CallStatus, Step
+from amends.processors.model.state.step import ATTEMPT_UNKNOWN, OPEN, PRESENT, UNKNOWN, Step
 from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDO_DUE, Undo
 from amends.processors.model.step_queries import (
     call_status,
@@ -190,14 +190,14 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
         return Due(recheck_at_ms, 0, None)
     if contract is None or contract.probe is None:
         return NEVER
-    if step.inquiry.probe_at_once and call_status(step) is CallStatus.OPEN:
+    if step.inquiry.probe_at_once and call_status(step) is OPEN:
         return Due(0, 0, None)
     marked = step.number in workflow.marked
     is_outcome_wanted = step.number in workflow.outstanding or (not marked and workflow.needs_outcome(step))
     if not is_outcome_wanted:
         return NEVER
     what = outstanding_status(step, contract) if marked else call_status(step)
-    if what not in (CallStatus.UNKNOWN, CallStatus.PRESENT):
+    if what not in (UNKNOWN, PRESENT):
         return NEVER
     stage = next_reconciliation_stage(step, what, contract, marked=marked, now_ms=now_ms)
     return Due(
@@ -298,9 +298,7 @@ def entry(workflow: Workflow, step: Step, contract: Contract, now_ms: int) -> Un
     guarded = contract.verify is not None and contract.verify.guards
     covered_by = tuple(c.step_id for c in may_cover(workflow, step)) if workflow.coverage.has_coverers else ()
     # The before-image shows that another writer has reverted the call only if no attempt of this undo may have done so.
-    is_untried = (
-        undo.generation == 0 and not (undo.doubt or undo.decision.forced) and call_status(step) is CallStatus.PRESENT
-    )
+    is_untried = undo.generation == 0 and not (undo.doubt or undo.decision.forced) and call_status(step) is PRESENT
     restores = compares or step.number in workflow.safeguards.overwrites
     unsettled = False
     if compares or contract.verify is not None:  # only an undo that reads first can miss an effect that is not visible
@@ -342,7 +340,7 @@ def _is_overwritten(workflow: Workflow, step: Step) -> bool:
     A child workflow's writes are unknown. It is suspected only if nothing else would explain finding the before-image,
     such as a call that never arrived or an undo that already took effect.
     """
-    is_explained = call_status(step) is not CallStatus.PRESENT or (step.undo is not None and step.undo.doubt)
+    is_explained = call_status(step) is not PRESENT or (step.undo is not None and step.undo.doubt)
     dead = (other for other in workflow.steps_with_incidents() if other.undo_state is UNDO_DEAD)
     later = (other for other in dead if other.first_offset > step.first_offset)
     return any(may_touch_the_same(step, other) for other in later if other.child is None or not is_explained)

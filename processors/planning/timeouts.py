@@ -9,7 +9,7 @@ A Timeout is only a proposal. `transitions.timeout_events` accepts or ignores it
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from amends.processors.aggregate.reconciliation_schedule import Due
 from amends.processors.aggregate.workflow import Workflow
@@ -17,9 +17,9 @@ from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import RepeatTimes
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import RUNNING, Header
-from amends.processors.model.state.step import ATTEMPT_OPEN, CallStatus, Step
-from amends.processors.model.state.undo import CLOSED_UNDO, UndoState
+from amends.processors.model.state.header import FINISHING, RUNNING, Header
+from amends.processors.model.state.step import ABSENT, ATTEMPT_OPEN, OPEN, Step
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE
 from amends.processors.model.step_queries import call_status, find_open_incident, has_open_attempt, outstanding_status
 from amends.processors.model.undo_window import armed_offset
 from amends.processors.steps.reconciliation import (
@@ -29,11 +29,8 @@ from amends.processors.steps.reconciliation import (
     stage_validity_period,
 )
 from amends.processors.steps.undo_attempts import abandoned_at_ms
-from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Timeout, TimeoutKind
-
-_FINISHING: Final = Phase.FINISHING
 
 RECONCILIATION_LEASE_MS = 4_000
 """The nominal lease of timers that have none, such as reconciliation. A proposal repeats after a quarter of it."""
@@ -53,20 +50,17 @@ def armed_timers(workflow: Workflow, idle_gaps: IdleGaps, now_ms: int) -> Iterat
     """Yield the workflow's own timers and, of each kind of step timer, those that are due and the next one."""
     header = workflow.header
     lease_ms = header.lease.duration_ms
+    name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
     if header.lease.awaits_agent:
         if find_open_incident(header.incidents, "unfinished") is None:
-            name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
             yield ArmedTimer(finish_due_ms(header), lease_ms, name, header.epoch)
-    elif header.phase is Phase.RUNNING and find_open_incident(header.incidents, "agent_silent") is None:
-        due_ms = lease_due_ms(header, idle_gaps)
-        name = (TimeoutKind.HEARTBEAT, header.armed_offset, None, None, None, None)
-        yield ArmedTimer(due_ms, lease_ms, name, header.epoch)
+    elif header.phase is RUNNING and find_open_incident(header.incidents, "agent_silent") is None:
+        yield ArmedTimer(lease_due_ms(header, idle_gaps), lease_ms, name, header.epoch)
+    name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
     if header.deadline_ms is not None and _is_bound(header):
         due_ms = header.started_at_ms + header.deadline_ms
-        name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
         yield ArmedTimer(due_ms, lease_ms, name, header.epoch)
     elif is_being_finished(header):
-        name = (TimeoutKind.DEADLINE, header.started_offset, None, None, None, None)
         yield ArmedTimer(finish_due_ms(header), lease_ms, name, header.epoch)
     leased = sorted(number for _, number in workflow.leases.upcoming(now_ms))
     for number in leased:
@@ -111,7 +105,7 @@ def _refresh_reconciliations(workflow: Workflow, now_ms: int) -> None:
         )
 
     workflow.reconciliations.refresh(
-        now_ms, (header.phase is _FINISHING, header.lease.awaits_agent, header.observe, header.epoch), look
+        now_ms, (header.phase is FINISHING, header.lease.awaits_agent, header.observe, header.epoch), look
     )
 
 
@@ -147,7 +141,7 @@ def soonest_ms(workflow: Workflow, idle_gaps: IdleGaps, now_ms: int, proposed: R
 
 def _is_bound(header: Header) -> bool:
     """Whether the deadline still applies. After a failure past the pivot, `finish_within_ms` replaces it."""
-    running = header.phase in (Phase.RUNNING, Phase.FINISHING) and not header.failures.finishing_since_ms
+    running = header.phase in (RUNNING, FINISHING) and not header.failures.finishing_since_ms
     return running and find_open_incident(header.incidents, "deadline_passed") is None
 
 
@@ -209,9 +203,9 @@ def _reconciliation_timer(workflow: Workflow, step: Step, now_ms: int) -> ArmedT
         awaited = number in workflow.unsure and (header.observe or number not in workflow.marked)
         if not awaited or not workflow.needs_outcome(step):
             return None
-        if any(t.kind == "unknown" and t.closed_at_ms is None for t in step.incidents):
+        if find_open_incident(step.incidents, "unknown") is not None:
             return None
-    elif step.undo is not None and step.undo.state is UndoState.DUE:
+    elif step.undo is not None and step.undo.state is UNDO_DUE:
         undo = step.undo
         given_up_ms = abandoned_at_ms(undo, workflow.contract_of(step))
         waiting = (TimeoutKind.UNDO, NOWHERE, step.step_id, None, undo.generation, undo.attempt)
@@ -221,7 +215,7 @@ def _reconciliation_timer(workflow: Workflow, step: Step, now_ms: int) -> ArmedT
         return None
     contract = _reconciliation_contract(workflow, step)
     what = outstanding_status(step, contract) if marked else call_status(step)
-    if what in (CallStatus.ABSENT, CallStatus.OPEN):
+    if what in (ABSENT, OPEN):
         return None
     stage = next_reconciliation_stage(step, what, contract, marked=marked, now_ms=now_ms)
     # A probe or a re-send ends with a compensator's event, and so needs no timer.

@@ -30,12 +30,11 @@ from amends.kafka.errors import KafkaFault, TopicsWrong
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.processors.model.state.header import CLOSED_PHASES, Header
+from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED, Header
 from amends.processors.runtime.interfaces import ApplicationIdError, EngineError, OtherEngineError
 from amends.processors.runtime.stale_marker import is_changelog_abandoned
 from amends.processors.store import changelog
 from amends.processors.store.commit_markers import ABANDONED_KEY, ChangelogResolver, read_stamp
-from amends.schemas.commands import Phase
 from amends.schemas.topics import FAUST, TRANSACTIONS
 
 ENGINES = {TRANSACTIONS: "range", FAUST: "faust"}
@@ -179,7 +178,7 @@ def check_rebuild_is_lossless(kafka: KafkaSettings) -> None:
 def _lost(reader: PartitionReader, topic: str, engine: str, starts: dict[int, int]) -> Iterator[str]:
     for partition, value in _headers(reader, topic, engine, [p for p, start in starts.items() if start > 0]):
         header = _header(value)
-        if header is None or header.phase in (Phase.NONE, *CLOSED_PHASES):
+        if header is None or header.phase in (NOT_STARTED, *CLOSED_PHASES):
             continue
         if max(header.started_offset, header.replay.snapshot_to + 1) < starts[partition]:
             yield header.workflow_id

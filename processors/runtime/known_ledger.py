@@ -9,9 +9,9 @@ from amends.kafka.consume.offset_evidence import Reference
 from amends.kafka.errors import LedgerReplaced
 from amends.kafka.records import Record
 from amends.kafka.settings import KafkaSettings
+from amends.processors.model.state.header import NOT_STARTED
 from amends.processors.runtime.interfaces import LedgerHoleError
 from amends.processors.store import changelog
-from amends.schemas.commands import Phase
 
 
 class LedgerReplacedError(LedgerHoleError):
@@ -56,6 +56,6 @@ def _parse_reference(value: bytes) -> Reference | None:
         header = None if changelog.decode_pending_replay(value) else changelog.decode_header(value)
     except (ValueError, TypeError, KeyError, IndexError, AttributeError):  # the restore reports unreadable state
         return None
-    if header is None or header.phase is Phase.NONE:  # an orphan event can name any offset
+    if header is None or header.phase is NOT_STARTED:  # an orphan event can name any offset
         return None
     return Reference(header.workflow_id.encode(), header.started_offset)

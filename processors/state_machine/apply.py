@@ -100,24 +100,25 @@ class EventApplier:
         except UnreadableRecord as error:
             return self._handle_unreadable(record, str(error))
         key = record.key or b""
-        found = route_event(self.slots, key, event, record.offset, record.appended_at_ms, self._terms.grace_ms)
+        offset = record.offset
+        found = route_event(self.slots, key, event, offset, record.appended_at_ms, self._terms.grace_ms)
         if not isinstance(found, Slot):
-            if record.offset in self.refused:
+            if offset in self.refused:
                 return None if found in (_NEW, Unrouted.NOBODY) else found
             if found is _WAITING and child_side.may_begin(event):
                 # Supersede at once: events that name the old run do not wait for the replay and could reopen it.
-                self._supersede(key, record.offset)
+                self._supersede(key, offset)
             if found is not _NEW:
                 return found
-            found = self._add_run(key, record.offset)
+            found = self._add_run(key, offset)
         workflow = found.workflow or self.slots.hot(found)
-        if record.offset <= workflow.header.applied_to:  # the run's snapshot already includes it
+        if offset <= workflow.header.applied_to:  # the run's snapshot already includes it
             return found
         if type(event) is WorkflowEvent and event.parent_workflow_id is not None:
             self._apply_child_event(found, event, record)
         else:
             self._apply_to_run(found, event, record)
-        if found.started == record.offset and self._lanes is not None and self._lanes.pauses.active:
+        if found.started == offset and self._lanes is not None and self._lanes.pauses.active:
             assert isinstance(event, WorkflowEvent)
             self._lanes.refuse_if_blocked(workflow, event, record.appended_at_ms)
         return found

@@ -12,7 +12,6 @@ replay: see `routing`, `replay_queue` and `replay_pass`.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
@@ -20,7 +19,7 @@ from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord, OutputRecord, StateRecord
 from amends.processors.model.policy import lease_due_ms
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import CLOSED_PHASES, TURNED_PHASES, Header
+from amends.processors.model.state.header import CLOSED_PHASES, FINISHING, NOT_STARTED, RUNNING, TURNED_PHASES, Header
 from amends.processors.output.backlog import (
     Backlog,
     BacklogCounter,
@@ -57,8 +56,6 @@ from amends.schemas.attributes.undo_requests import DRY_ROLE
 from amends.schemas.commands import Incident, Phase
 from amends.schemas.rules.lookups import LOOKUP_KEY
 from amends.schemas.rules.undo_requests import DEPLOYMENT
-
-_FINISHING: Final = Phase.FINISHING
 
 EVICTIONS_MAX = 250
 """The most runs that one call of `outputs` evicts. The first event after a long pause can end the grace period of every
@@ -144,9 +141,9 @@ class Partition:
                 self._backlog.note(slot, self._slots.hot(slot))
             live = any(data is not None and changelog.is_live(data) for data in slot.steps)
             has_only_lease = header.deadline_ms is None and not (live or header.rollbacks or header.is_reviewing)
-            if header.phase is Phase.RUNNING and has_only_lease:
+            if header.phase is RUNNING and has_only_lease:
                 self._leases.set(slot, lease_due_ms(header, self._idle_gaps))
-            elif header.phase in (Phase.RUNNING, Phase.FINISHING, Phase.TURNED) or may_unwind(header):
+            elif header.phase in (RUNNING, FINISHING, Phase.TURNED) or may_unwind(header):
                 self._admission.look(slot, self._slots.hot(slot))
                 self._touched[slot] = None
             else:
@@ -331,7 +328,7 @@ class Partition:
         may_be_asked = workflow.probes.known and (workflow.with_notes or workflow.header.is_reviewing)
         if (
             workflow.outstanding
-            or workflow.header.phase is _FINISHING
+            or workflow.header.phase is FINISHING
             or workflow.header.lease.awaits_agent
             or may_be_asked
         ):
@@ -391,7 +388,7 @@ class Partition:
         if has_pending_replay(self._slots.of(slot.workflow_key)):
             return
         workflow = self._slots.outline(slot)
-        is_orphan = workflow.header.phase is Phase.NONE and closed_at_ms(workflow) is not None
+        is_orphan = workflow.header.phase is NOT_STARTED and closed_at_ms(workflow) is not None
         if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._terms.grace_ms):
             self._update_archive(slot, workflow.header)
             if workflow.header.job.remember_for_ms:
@@ -404,7 +401,7 @@ class Partition:
 
         Any other run deletes the copy that an earlier run of its id left, which would outlive its own status record.
         """
-        if header.phase is Phase.NONE or header.superseded:
+        if header.phase is NOT_STARTED or header.superseded:
             return
         if header.phase in TURNED_PHASES:
             self._outbox.archive_status(self._slots.hot(slot), self._appended_at_ms)
@@ -429,7 +426,7 @@ class Partition:
 
     def _schedule_snapshot(self, slot: Slot, header: Header) -> None:
         after_ms = self._terms.carry_after_ms
-        if after_ms is not None and header.phase is not Phase.NONE:
+        if after_ms is not None and header.phase is not NOT_STARTED:
             self._snapshot_timers.set(slot, max(header.started_at_ms, header.replay.snapshot_at_ms) + after_ms)
 
     def timeouts(self, folded_time_ms: int) -> list[OutputRecord]:
@@ -584,7 +581,7 @@ class Partition:
 
 
 def _is_running_child(workflow: Workflow) -> bool:
-    return workflow.header.parent_link is not None and workflow.header.phase is Phase.RUNNING
+    return workflow.header.parent_link is not None and workflow.header.phase is RUNNING
 
 
 def _encode_changes(slot: Slot) -> list[StateRecord]:

@@ -21,6 +21,7 @@ from collections.abc import Sequence
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord
+from amends.processors.model.state.header import NOT_STARTED
 from amends.processors.output.outbox import SentRecords
 from amends.processors.state_machine.apply import EventApplier
 from amends.processors.state_machine.decode import read_event
@@ -32,7 +33,6 @@ from amends.processors.store.pending_replay import PendingReplay
 from amends.processors.store.snapshots import RunSnapshot, SnapshotAssembler
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side
-from amends.schemas.commands import Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Timeout, TimeoutKind, WorkflowEvent
 from amends.schemas.rules.lookups import Skips, ranges_to_read
 from amends.schemas.serialization.codec import UnreadableRecord
@@ -230,7 +230,7 @@ class RunReplay:
     def _blocks_new_run(self, slot: Slot, at_ms: int) -> bool:
         workflow = self.slots.hot(slot)
         header = workflow.header
-        if header.phase is Phase.NONE or header.superseded:  # includes placeholders of children
+        if header.phase is NOT_STARTED or header.superseded:  # includes placeholders of children
             return False
         return not is_past_grace(workflow, at_ms, self._terms.grace_ms)
 

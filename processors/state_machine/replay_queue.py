@@ -10,7 +10,7 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import Header
+from amends.processors.model.state.header import NOT_STARTED, Header
 from amends.processors.output.outbox import SentRecords
 from amends.processors.state_machine.decode import read_event
 from amends.processors.state_machine.key_index import KeyIndex
@@ -20,7 +20,6 @@ from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.pending_replay import PendingReplay
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side, workflow_events
-from amends.schemas.commands import Phase
 from amends.schemas.facts import WorkflowEvent
 from amends.schemas.rules.lookups import find_child_skips, listed_skips
 from amends.schemas.serialization.codec import UnreadableRecord
@@ -188,7 +187,7 @@ class ReplayQueue:
         adopted: list[Slot] = []
         for found in replay.slots:
             workflow = found.workflow
-            if workflow is None or workflow.header.phase is Phase.NONE:
+            if workflow is None or workflow.header.phase is NOT_STARTED:
                 continue
             if found.started == parked.started:
                 slot = parked
@@ -213,7 +212,7 @@ class ReplayQueue:
         is_found = False
         for found in replay.slots:
             workflow = found.workflow
-            if workflow is None or workflow.header.phase is Phase.NONE or self._is_refused(found):
+            if workflow is None or workflow.header.phase is NOT_STARTED or self._is_refused(found):
                 continue
             parent_link = workflow.header.parent_link
             is_child = (

@@ -21,7 +21,7 @@ from enum import Enum
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import CLOSED_PHASES, Header
+from amends.processors.model.state.header import CLOSED_PHASES, FINISHING, NOT_STARTED, RUNNING, Header
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side
 from amends.processors.transitions.reducer import is_last_part
@@ -41,7 +41,7 @@ from amends.schemas.facts import (
 from amends.schemas.rules.shared_work import UNDECIDED
 
 _OF_STEPS = frozenset({StepEvent, UndoEvent})
-_OPEN = frozenset({Phase.RUNNING, Phase.FINISHING, Phase.TURNED})
+_OPEN = frozenset({RUNNING, FINISHING, Phase.TURNED})
 
 
 class Unrouted(Enum):
@@ -59,7 +59,7 @@ def closed_at_ms(workflow: Workflow) -> int | None:
     header = workflow.header
     if header.replay.unread or workflow.list_open_incidents():
         return None
-    if header.phase is Phase.NONE:
+    if header.phase is NOT_STARTED:
         return max((t.closed_at_ms or 0 for t in header.incidents), default=0)
     if header.phase not in CLOSED_PHASES or workflow.is_compensating or header.is_reviewing:
         return None
@@ -104,7 +104,7 @@ def route_event(
     if named != UNKNOWN_OFFSET and not starts:
         for slot in held:
             if slot.started == named and slot.parked is None:
-                is_gone = slots.hot(slot).header.phase is Phase.NONE
+                is_gone = slots.hot(slot).header.phase is NOT_STARTED
                 if is_gone and (has_pending_replay(held) or (isinstance(event, Carry) and is_last_part(event))):
                     break  # later events must not overtake a snapshot that waits for another run's replay
                 return slot
@@ -151,7 +151,7 @@ def find_later_runs(slots: WorkflowStore, run: Slot, at_ms: int, grace_ms: int) 
 
 def is_in_use_at(header: Header, offset: int) -> bool:
     """Whether the run has begun and had not been superseded at `offset`."""
-    return header.phase is not Phase.NONE and (not header.superseded or offset < header.replay.superseded_offset)
+    return header.phase is not NOT_STARTED and (not header.superseded or offset < header.replay.superseded_offset)
 
 
 def has_pending_replay(held: tuple[Slot, ...]) -> bool:

@@ -38,7 +38,7 @@ from amends.processors.model.state.step import (
     DataFlow,
     Step,
 )
-from amends.processors.model.state.undo import CLOSED_UNDO, Undo, UndoState
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, UNDO_NOTHING, UNDO_OPEN, UNDONE, Undo
 from amends.processors.model.step_queries import call_status, find_open_incident, is_covered
 from amends.processors.steps.reconciliation import RESENDS_MAX, is_permanent_refusal
 from amends.schemas._record import replace
@@ -65,8 +65,8 @@ DIGEST_KEPT = 16
 """How many digits of a call's digest are stored. They only need to distinguish the calls of one workflow."""
 
 _END: dict[StepStatus, AttemptState] = {
-    StepStatus.UNKNOWN: AttemptState.UNKNOWN,
-    StepStatus.SUCCEEDED: AttemptState.SUCCEEDED,
+    StepStatus.UNKNOWN: ATTEMPT_UNKNOWN,
+    StepStatus.SUCCEEDED: ATTEMPT_SUCCEEDED,
     StepStatus.FAILED: AttemptState.FAILED,
     StepStatus.NOT_EXECUTED: AttemptState.NOT_EXECUTED,
 }
@@ -81,18 +81,18 @@ _REASON_MAX = 500
 # (state, reported outcome) -> (new state, whether they contradict each other)
 _TABLE: dict[tuple[AttemptState | None, AttemptState], tuple[AttemptState, bool]] = {
     **{(None, end): (end, False) for end in _END.values()},
-    **{(AttemptState.OPEN, end): (end, False) for end in _END.values()},
-    **{(AttemptState.UNKNOWN, end): (end, False) for end in _END.values()},
-    **{(AttemptState.SUCCEEDED, end): (AttemptState.SUCCEEDED, False) for end in _END.values()},
-    (AttemptState.SUCCEEDED, AttemptState.FAILED): (AttemptState.SUCCEEDED, True),
-    (AttemptState.SUCCEEDED, AttemptState.NOT_EXECUTED): (AttemptState.SUCCEEDED, True),
+    **{(ATTEMPT_OPEN, end): (end, False) for end in _END.values()},
+    **{(ATTEMPT_UNKNOWN, end): (end, False) for end in _END.values()},
+    **{(ATTEMPT_SUCCEEDED, end): (ATTEMPT_SUCCEEDED, False) for end in _END.values()},
+    (ATTEMPT_SUCCEEDED, AttemptState.FAILED): (ATTEMPT_SUCCEEDED, True),
+    (ATTEMPT_SUCCEEDED, AttemptState.NOT_EXECUTED): (ATTEMPT_SUCCEEDED, True),
     **{
         (state, end): (state, False)
         for state in (AttemptState.FAILED, AttemptState.NOT_EXECUTED)
-        for end in (AttemptState.UNKNOWN, AttemptState.FAILED, AttemptState.NOT_EXECUTED)
+        for end in (ATTEMPT_UNKNOWN, AttemptState.FAILED, AttemptState.NOT_EXECUTED)
     },
-    (AttemptState.FAILED, AttemptState.SUCCEEDED): (AttemptState.SUCCEEDED, True),
-    (AttemptState.NOT_EXECUTED, AttemptState.SUCCEEDED): (AttemptState.SUCCEEDED, True),
+    (AttemptState.FAILED, ATTEMPT_SUCCEEDED): (ATTEMPT_SUCCEEDED, True),
+    (AttemptState.NOT_EXECUTED, ATTEMPT_SUCCEEDED): (ATTEMPT_SUCCEEDED, True),
 }
 
 
@@ -137,7 +137,7 @@ def time_out(step: Step, name: str, contract: Contract | None, offset: int, at_m
     index, attempt = _find(step, name)
     if attempt is None or attempt.state is not ATTEMPT_OPEN:
         return step
-    ended = replace(attempt, state=AttemptState.UNKNOWN, ended_offset=offset, ended_at_ms=at_ms)
+    ended = replace(attempt, state=ATTEMPT_UNKNOWN, ended_offset=offset, ended_at_ms=at_ms)
     ended = _with_effect(ended, contract)
     return _put(step, index, replace(ended, accepted=True) if _may_be_accepted(contract) else ended)
 
@@ -167,11 +167,11 @@ def apply_evidence(step: Step, event: Resolution, offset: int, at_ms: int) -> St
         step = replace(step, present=True, attempts=attempts, flow=_with_makes(step.flow, event))
     elif event.decision in (Decision.ABSENT, Decision.MARK_ABSENT):
         # A callback can arrive while the attempt is still open. Its `absent` takes effect when the attempt ends.
-        spoken_of = (AttemptState.UNKNOWN,) + ((AttemptState.OPEN,) if event.decision is Decision.ABSENT else ())
+        spoken_of = (ATTEMPT_UNKNOWN,) + ((ATTEMPT_OPEN,) if event.decision is Decision.ABSENT else ())
         attempts = tuple(
             replace(a, absent=True) if a.name in named and a.state in spoken_of else a for a in step.attempts
         )
-        contradicted = any(a.name in named and a.state is AttemptState.SUCCEEDED for a in step.attempts)
+        contradicted = any(a.name in named and a.state is ATTEMPT_SUCCEEDED for a in step.attempts)
         # A probe's `absent` contradicts nothing here, because the probe may have run after the undo.
         if step.present and event.probe_number is None and attempts != step.attempts:
             contradicted = contradicted or all(a.absent or a.state in WITHOUT_EFFECT for a in attempts)
@@ -238,13 +238,13 @@ def _seen(attempt: Attempt, undo: Undo | None) -> Attempt:
         attempt = replace(attempt, accepted=False)
     if undo is None or undo.state not in CLOSED_UNDO or is_covered(attempt, undo):
         return attempt
-    return replace(attempt, state=AttemptState.SUCCEEDED) if attempt.state is AttemptState.UNKNOWN else attempt
+    return replace(attempt, state=ATTEMPT_SUCCEEDED) if attempt.state is ATTEMPT_UNKNOWN else attempt
 
 
 def _is_commanded(step: Step) -> bool:
     """Whether an undo attempt may be in flight. Its arguments must not change, because they belong to its key."""
     undo = step.undo
-    return step.undo_arguments is not None and undo is not None and undo.state in (UndoState.DUE, UndoState.OPEN)
+    return step.undo_arguments is not None and undo is not None and undo.state in (UNDO_DUE, UNDO_OPEN)
 
 
 def with_incident(step: Step, kind: str, reason: str, offset: int, at_ms: int, *, version_min: int = 1) -> Step:
@@ -539,12 +539,12 @@ def _may_have_missed(step: Step, contract: Contract | None) -> bool:
     effect. Either kind can safely run again.
     """
     undo = step.undo
-    if undo is None or undo.state is UndoState.NOTHING:
+    if undo is None or undo.state is UNDO_NOTHING:
         return undo is not None
     if contract is None or contract.undo is None or contract.undo.idempotency is not Idempotency.NATURAL:
         return False
     may_be_new = contract.call.idempotency is Idempotency.NATURAL or call_status(step) is not PRESENT
-    has_run = bool(undo.started) and undo.state in (UndoState.OPEN, UndoState.UNDONE)
+    has_run = bool(undo.started) and undo.state in (UNDO_OPEN, UNDONE)
     return has_run and may_be_new and contract.restores != COMPARE
 
 

@@ -21,7 +21,14 @@ from __future__ import annotations
 
 from amends.processors.model.state.base import NOWHERE, truncate_text
 from amends.processors.model.state.step import Step
-from amends.processors.model.state.undo import CLOSED_UNDO, NO_ACCEPTANCE, Undo, UndoState
+from amends.processors.model.state.undo import (
+    CLOSED_UNDO,
+    NO_ACCEPTANCE,
+    UNDO_DEAD,
+    UNDO_DUE,
+    UNDO_OPEN,
+    Undo,
+)
 from amends.processors.model.step_queries import find_open_incident, undo_arguments_for, undo_terms_of
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.outages import end_outage
@@ -49,7 +56,7 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
     if undo is None:
         return step
     if event.decision is Decision.RETRY:
-        possible = undo.state is UndoState.DEAD and can_be_run(step, contract)
+        possible = undo.state is UNDO_DEAD and can_be_run(step, contract)
         if find_open_incident(step.incidents, UNDO_WITHHELD) is not None:
             possible = possible and event.forced
             undo = undo.with_decision(overruled=(*undo.decision.overruled, undo.decision.withheld), withheld="")
@@ -70,7 +77,7 @@ def apply_undo_decision(step: Step, event: Resolution, contract: Contract | None
 def decide_undo(step: Step, undo: Undo, decision: Decision, by: str, offset: int, at_ms: int) -> Step:
     """Close an undo with `mark_undone` or `accept_loss`, or note that decision until the open attempt ends."""
     undo = undo.with_decision(pending=decision.value, pending_by=by)
-    return replace(step, undo=undo) if undo.state is UndoState.OPEN else close_by_operator(step, undo, offset, at_ms)
+    return replace(step, undo=undo) if undo.state is UNDO_OPEN else close_by_operator(step, undo, offset, at_ms)
 
 
 def apply_probe_request(step: Step, event: Resolution, contract: Contract | None) -> Step:
@@ -113,7 +120,7 @@ def apply_retry_now(step: Step, event: Resolution, contract: Contract | None, at
 
 def names_waiting_attempt(event: Resolution, undo: Undo | None) -> bool:
     """Whether an event is a `retry_now` for the attempt that is granted and has not started."""
-    if undo is None or undo.state is not UndoState.DUE or action_of(event) is not Action.RETRY_NOW:
+    if undo is None or undo.state is not UNDO_DUE or action_of(event) is not Action.RETRY_NOW:
         return False
     return (event.attributes.get(GENERATION), event.attributes.get(ATTEMPT)) == (
         str(undo.generation),
@@ -124,9 +131,9 @@ def names_waiting_attempt(event: Resolution, undo: Undo | None) -> bool:
 def why_not_retry_now(step: Step, now_ms: int) -> str | None:
     """Return why the step's undo is not in a backoff that an operator can end, or None if it is."""
     undo = step.undo
-    if undo is not None and undo.state is UndoState.OPEN:
+    if undo is not None and undo.state is UNDO_OPEN:
         return "an attempt of the undo is running"
-    if undo is not None and undo.state is UndoState.DEAD:
+    if undo is not None and undo.state is UNDO_DEAD:
         return "the undo was abandoned: retry its incident instead"
     if undo is None or undo.state in CLOSED_UNDO:
         return "no undo is due"
@@ -164,7 +171,7 @@ def regrant_undo(
     settled_ms = max(at_ms, undo.acceptance.until_ms, undo.not_before_ms)  # until then "still there" may be "not yet"
     granted = replace(
         undo,
-        state=UndoState.DUE,
+        state=UNDO_DUE,
         generation=undo.generation + 1 if fresh else undo.generation,
         attempt=0 if fresh else undo.attempt + 1,
         started=() if fresh else undo.started,

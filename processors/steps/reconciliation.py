@@ -38,7 +38,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.step import AttemptState, CallStatus, Step
+from amends.processors.model.state.step import PRESENT, UNKNOWN, AttemptState, CallStatus, Step
 from amends.processors.model.step_queries import (
     call_status,
     first_probe_at_ms,
@@ -86,14 +86,14 @@ def next_reconciliation_stage(
     settled_ms = settles_at_ms(step, contract)
     if contract is None:
         return NextStage(ReconciliationStage.INCIDENT, settled_ms)
-    if status is CallStatus.UNKNOWN and contract.probe is not None:
+    if status is UNKNOWN and contract.probe is not None:
         if step.inquiry.probe_at_once:
             return NextStage(ReconciliationStage.PROBE, 0)
         ask_at_ms = max(first_probe_at_ms(step, contract), _probe_again_ms(step, contract))
         has_probes_left = step.reconciliation.counted_probes < contract.probe.attempts_max
         if has_probes_left or max(ask_at_ms, now_ms) < settled_ms:  # no limit applies while the call may still land
             return NextStage(ReconciliationStage.PROBE, ask_at_ms)
-    needs_undo = marked and status is CallStatus.PRESENT
+    needs_undo = marked and status is PRESENT
     if needs_undo and _can_ask_for_output(step, contract):
         visible_ms = last_ended_at_ms(step) + contract.call.settle_ms
         return NextStage(ReconciliationStage.PROBE, max(visible_ms, _probe_again_ms(step, contract)))
@@ -104,7 +104,7 @@ def next_reconciliation_stage(
         contract.undo.idempotency is Idempotency.NATURAL or contract.restores == COMPARE
     )
     may_undo = may_write and contract.effect is not Effect.IRREVERSIBLE and undo_arguments_for(step) is not None
-    may_undo_anyway = may_undo and status is CallStatus.UNKNOWN and is_harmless_if_absent
+    may_undo_anyway = may_undo and status is UNKNOWN and is_harmless_if_absent
     resends = (
         step.reconciliation.resends if may_undo_anyway else step.reconciliation.resends - step.outage.excused
     )  # that undo can outlast the outage
@@ -112,7 +112,7 @@ def next_reconciliation_stage(
         if step.chat.is_cut_off and step.present:  # its effect is visible already, and a user is waiting
             settled_ms = 0
         return NextStage(ReconciliationStage.RESEND, max(settled_ms, _resend_again_ms(step, contract)))
-    if status is CallStatus.UNKNOWN:
+    if status is UNKNOWN:
         settled_ms = max(settled_ms, may_be_done_until_ms(step, contract))
     if may_undo_anyway:
         return NextStage(ReconciliationStage.UNDO, settled_ms)
@@ -173,7 +173,7 @@ def resent_until_ms(step: Step, contract: Contract) -> int | None:
     """
     closing_ms = warned_at_ms(step, contract)
     reusable_ms = contract.call.key_reusable_ms
-    if contract.call.idempotency is Idempotency.KEY and call_status(step) is CallStatus.PRESENT:
+    if contract.call.idempotency is Idempotency.KEY and call_status(step) is PRESENT:
         closing_ms = None  # the re-send has no effect and only retrieves the response
     if contract.call.idempotency is not Idempotency.KEY or reusable_ms is None:
         return closing_ms

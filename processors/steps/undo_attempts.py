@@ -61,13 +61,13 @@ from amends.processors.model.state.undo import (
     NO_ACCEPTANCE,
     UNDO_DEAD,
     UNDO_DUE,
+    UNDO_LOSS,
     UNDO_NOTHING,
     UNDO_OPEN,
     UNDONE,
     Acceptance,
     ClosedBy,
     Undo,
-    UndoState,
 )
 from amends.processors.model.step_queries import find_open_incident, is_key_remembered, undo_terms_of
 from amends.processors.model.undo_window import warning
@@ -109,9 +109,9 @@ def apply_undo_event(step: Step, event: UndoEvent, contract: Contract | None, of
         if status is UndoStatus.UNKNOWN:
             return _late_acceptance(step, undo, event, contract, at_ms)
         return _late_failure(step, undo, event, contract, offset, at_ms)
-    if undo.state not in (UndoState.DUE, UndoState.OPEN):
+    if undo.state not in (UNDO_DUE, UNDO_OPEN):
         return step
-    if undo.state is UndoState.OPEN and event.owner != undo.owner:
+    if undo.state is UNDO_OPEN and event.owner != undo.owner:
         return step
     match status:
         case UndoStatus.RELEASED | UndoStatus.DEFERRED:
@@ -139,14 +139,14 @@ def undo_timed_out(
         return step
     forgotten_ms = safe_retry_ends_ms(undo, contract)
     is_retry_unsafe = forgotten_ms is not None and at_ms >= forgotten_ms
-    if undo.state is UndoState.DUE and is_retry_unsafe:
+    if undo.state is UNDO_DUE and is_retry_unsafe:
         forgotten = "the service no longer remembers its key and cannot be queried"
         silent = "the service accepted it for later but never confirmed it"
         reason = f"the undo may have taken effect; {silent if undo.acceptance.until_ms else forgotten}"
         return _abandon(step, undo, f"{reason} ({undo.failures.last_error})", offset, at_ms)
-    if undo.state is UndoState.DUE and _is_out_of_time(undo, at_ms):
+    if undo.state is UNDO_DUE and _is_out_of_time(undo, at_ms):
         return _abandon(step, undo, _out_of_time(undo), offset, at_ms)
-    if undo.state is not UndoState.OPEN:
+    if undo.state is not UNDO_OPEN:
         return step
     undo = _unanswered(undo, contract, at_ms)
     return _apply_unknown_outcome(
@@ -171,7 +171,7 @@ def with_undo_due(step: Step, at_ms: int) -> Step:
         version=undo.version + 1,
         not_before_ms=at_ms,
         covered_before=undo.covered_before,
-        was_lost=undo.state is UndoState.LOSS,
+        was_lost=undo.state is UNDO_LOSS,
     )
     return replace(step, present=False, undo=due)  # earlier evidence refers to the effect that was undone
 
@@ -192,7 +192,7 @@ def with_undo_dead(step: Step, kind: str, reason: str, offset: int, at_ms: int) 
     is_news = kind != "unknown" or find_open_incident(step.incidents, kind) is None
     dead = replace(
         undo,
-        state=UndoState.DEAD,
+        state=UNDO_DEAD,
         version=undo.version + is_news,
         failures=replace(undo.failures, last_error=reason, yields_to_repeat=False),
     )
@@ -289,7 +289,7 @@ def _apply_closing_outcome(
         return step
     current = (event.generation, event.attempt) == (undo.generation, undo.attempt)
     undone = event.status is _UNDONE
-    replaces_loss = undone and undo.state is UndoState.LOSS
+    replaces_loss = undone and undo.state is UNDO_LOSS
     if undo.state in CLOSED_UNDO and not replaces_loss:
         return step
     if not undone and not current:  # an earlier attempt's "nothing to undo" may be out of date
@@ -331,7 +331,7 @@ def _apply_failure_callback(step: Step, undo: Undo, event: UndoEvent, offset: in
     if event.generation != undo.generation or not NOWHERE < undo.done_from_attempt <= event.attempt:
         return step
     denied = replace(step, undo=replace(undo, done_from_attempt=event.attempt + 1))
-    if undo.state is not UndoState.UNDONE:
+    if undo.state is not UNDONE:
         return denied
     reason = f"it was undone, but the service later reported {_error_text(event)}"
     return with_incident(denied, "contradiction", reason, offset, at_ms)
@@ -500,7 +500,7 @@ def _late_acceptance(step: Step, undo: Undo, event: UndoEvent, contract: Contrac
     service has since reported a failure, and the 202 is ignored.
     """
     is_news = event.generation == undo.generation and undo.acceptance.attempt < event.attempt < undo.attempt
-    is_undecided = undo.doubt and undo.state in (UndoState.DUE, UndoState.OPEN)
+    is_undecided = undo.doubt and undo.state in (UNDO_DUE, UNDO_OPEN)
     if not is_news or not is_undecided:
         return step
     return replace(step, undo=_with_acceptance(undo, event, contract, at_ms))
@@ -510,7 +510,7 @@ def _late_failure(step: Step, undo: Undo, event: UndoEvent, contract: Contract |
     """Handle the failure of an accepted attempt, which ends the wait if the next attempt has not started."""
     named = (event.generation, event.attempt) == (undo.generation, undo.acceptance.attempt)
     has_accepted_attempt_failed = named and event.status is UndoStatus.FAILED
-    if not has_accepted_attempt_failed or undo.state is not UndoState.DUE:
+    if not has_accepted_attempt_failed or undo.state is not UNDO_DUE:
         return step
     terms = undo_terms_of(contract)
     sent_once = terms is not None and terms.idempotency is Idempotency.NEITHER
@@ -530,7 +530,7 @@ def _abandon(step: Step, undo: Undo, reason: str, offset: int, at_ms: int, kind:
         reason = f"the undo has run and reported success, but no check has confirmed that ({undo.failures.last_error})"
     dead = replace(
         undo,
-        state=UndoState.DEAD,
+        state=UNDO_DEAD,
         version=undo.version + 1,
         owner="",
         failures=replace(undo.failures, is_held_back=False),
@@ -583,7 +583,7 @@ def _after_end(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
 
 def close_by_operator(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
     """Close an undo as its pending `mark_undone` or `accept_loss` decision says."""
-    state = UndoState.UNDONE if undo.decision.pending == Decision.MARK_UNDONE.value else UndoState.LOSS
+    state = UNDONE if undo.decision.pending == Decision.MARK_UNDONE.value else UNDO_LOSS
     by = undo.decision.pending_by
     closed = replace(
         undo,
@@ -600,7 +600,7 @@ def close_by_operator(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
 
 
 def _grant_next_attempt(undo: Undo, not_before_ms: int) -> Undo:
-    return replace(undo, state=UndoState.DUE, attempt=undo.attempt + 1, not_before_ms=not_before_ms, owner="")
+    return replace(undo, state=UNDO_DUE, attempt=undo.attempt + 1, not_before_ms=not_before_ms, owner="")
 
 
 def close_undo_incidents(step: Step, at_ms: int, by: str) -> Step:

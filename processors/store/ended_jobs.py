@@ -22,7 +22,7 @@ from typing import NamedTuple
 
 from amends.processors.model.messages import StateRecord
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import Header
+from amends.processors.model.state.header import SUCCEEDED, Header
 from amends.processors.store.changelog import ENDED_PREFIX
 from amends.schemas.commands import Phase
 from amends.schemas.rules.jobs import PLAIN_REMEMBERED_MS, RETURNED_NONE, Attempt
@@ -178,7 +178,7 @@ def _find_ending(header: Header) -> Ending | None:
         return None
     if header.rollback.is_revoked:
         return Ending(Attempt.REVOKED)
-    if header.phase is Phase.SUCCEEDED:
+    if header.phase is SUCCEEDED:
         return Ending(Attempt.SUCCEEDED, header.job.result_offset)
     return Ending(Attempt.LEFT_EFFECT) if header.phase is Phase.CLOSED_WITH_LOSS else None
 

@@ -14,11 +14,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from amends.processors.model.messages import StateRecord
+from amends.processors.model.state.header import SUCCEEDED
 from amends.processors.store.changelog import HISTORY_PREFIX, THREAD_PREFIX
 from amends.processors.store.thread_history import with_displaced, without_oldest
 from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import OFFER
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import WorkflowEcho
 from amends.schemas.rules.threads import (
     CLOSED_TASKS_MAX,
     NEWEST_KEPT,
@@ -128,7 +129,7 @@ class ThreadIndex:
     def _put(self, thread: str, tasks: list[Task]) -> None:
         self._remove(thread)
         threads = self._others
-        if (last := _read_status(tasks[-1])) and last.phase is Phase.SUCCEEDED:
+        if (last := _read_status(tasks[-1])) and last.phase is SUCCEEDED:
             threads = self._idle if all(map(_is_idle, tasks)) else self._succeeded
         data = encode_tasks(tasks)
         if thread in self._histories or (threads is not self._idle and OFFER.encode() in data):

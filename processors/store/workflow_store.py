@@ -13,13 +13,12 @@ from msgspec import msgpack
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED, Header
+from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED, SUCCEEDED, Header
 from amends.processors.output.outbox import SentRecords
 from amends.processors.store import changelog
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.pending_replay import PendingReplay
 from amends.processors.store.run_storage import RunStorage
-from amends.schemas.commands import Phase
 
 HOT_MAX = 256
 """Maximum number of closed runs kept decoded for late events, which usually arrive within moments. Older runs are kept
@@ -266,7 +265,7 @@ def may_unwind(header: Header) -> bool:
 
     Any closed workflow whose calls are still being probed must be watched too.
     """
-    return header.is_reviewing or (header.phase is Phase.SUCCEEDED and bool(header.rollbacks))
+    return header.is_reviewing or (header.phase is SUCCEEDED and bool(header.rollbacks))
 
 
 def is_settled(workflow: Workflow) -> bool:

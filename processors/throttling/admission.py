@@ -22,7 +22,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import RepeatTimes, StateRecord, has_error
 from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, Step
-from amends.processors.model.state.undo import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_OPEN, Undo, UndoState
+from amends.processors.model.state.undo import BLANK_UNDO, CLOSED_UNDO, UNDO_DEAD, UNDO_DUE, UNDO_OPEN, Undo
 from amends.processors.model.step_queries import undo_terms_of
 from amends.processors.steps.undo_attempts import can_be_tried_again
 from amends.processors.store import changelog
@@ -115,7 +115,7 @@ class Admission:
             self._set_breaker(limiter, found)
         elif undo.state in CLOSED_UNDO and isinstance(event, UndoEvent):
             limiter = self._tool(after.tool_name, contract)
-            is_late_answer = was.state is UndoState.DUE and not was.acceptance.until_ms
+            is_late_answer = was.state is UNDO_DUE and not was.acceptance.until_ms
             if was.state is UNDO_OPEN or is_late_answer or _was_accepted_since(was, contract, limiter.breaker):
                 if before.outage.overdue_at_ms or limiter.breaker.opened_at_ms:
                     self._assume_announced(limiter, before, at_ms)
@@ -595,6 +595,6 @@ def _was_accepted_since(undo: Undo, contract: Contract, breaker: Breaker) -> boo
 
     Finishing an older backlog does not show that the service accepts new requests.
     """
-    if undo.state is not UndoState.DUE or contract.undo is None or not undo.acceptance.until_ms:
+    if undo.state is not UNDO_DUE or contract.undo is None or not undo.acceptance.until_ms:
         return False
     return not breaker.is_open or undo.acceptance.until_ms - contract.undo.accepted_ms >= breaker.opened_at_ms

@@ -5,6 +5,7 @@ from __future__ import annotations
 from amends.processors.aggregate.safeguards import manual_reverts
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import StoredIncident, truncate_text
+from amends.processors.model.state.header import RUNNING
 from amends.processors.model.state.step import Step
 from amends.processors.model.state.undo import CLOSED_UNDO
 from amends.processors.model.step_queries import find_open_incident
@@ -13,7 +14,6 @@ from amends.processors.transitions import compensation
 from amends.processors.transitions.child_side import SHARED_WORK
 from amends.schemas._record import replace
 from amends.schemas.attributes.decisions import INCIDENT_ID, INCIDENT_VERSION, KIND
-from amends.schemas.commands import Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, Decision, Resolution
 from amends.schemas.keys import incident_id
 from amends.schemas.rules.abandoned_calls import ABANDONED_CALL
@@ -88,6 +88,6 @@ def close_obsolete_incidents(workflow: Workflow, at_ms: int, why: str) -> None:
         workflow.put(without_incident(closed, ABANDONED_CALL, at_ms, why))
     if workflow.is_rolled_back and find_open_incident(workflow.header.incidents, SHARED_WORK) is not None:
         workflow.without_incident(SHARED_WORK, at_ms, why)
-    for kind in _MOOT if workflow.header.phase is Phase.RUNNING else (*_MOOT, "unfinished"):
+    for kind in _MOOT if workflow.header.phase is RUNNING else (*_MOOT, "unfinished"):
         if find_open_incident(workflow.header.incidents, kind) is not None:
             workflow.without_incident(kind, at_ms, why)

@@ -12,7 +12,8 @@ from typing import Final
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import truncate_text
-from amends.processors.model.state.step import Attempt, AttemptState, Step
+from amends.processors.model.state.header import RUNNING
+from amends.processors.model.state.step import ATTEMPT_OPEN, Attempt, AttemptState, Step
 from amends.processors.steps import call_attempts
 from amends.schemas._record import replace
 from amends.schemas.attributes.incidents import (
@@ -23,7 +24,7 @@ from amends.schemas.attributes.incidents import (
     REQUESTED_OFFSET,
     UNTIL_MS,
 )
-from amends.schemas.commands import Phase, ToldApproval
+from amends.schemas.commands import ToldApproval
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Party, Resolution, StepEvent, StepStatus
 from amends.schemas.rules import approvals
@@ -82,7 +83,7 @@ def apply_approval_decision(workflow: Workflow, step: Step, event: Resolution, a
         return step
     decision = dataclasses.replace(event, by=truncate_text(event.by), reason=truncate_text(event.reason))
     after = approvals.decide_approval(before, decision, header.epoch, at_ms)
-    if header.phase is not Phase.RUNNING and after.state is not before.state:
+    if header.phase is not RUNNING and after.state is not before.state:
         after = before._replace(refused=f"the workflow is {header.phase}: its agent makes no more calls")
     step = replace(step, approval=after)
     if after.state is before.state:
@@ -95,7 +96,7 @@ def close_lapsed_requests(workflow: Workflow, at_ms: int) -> None:
     header = workflow.header
     for number in sorted(workflow.asked & workflow.with_incidents):
         step = workflow.steps[number]
-        if step.approval is None or (header.phase is Phase.RUNNING and step.approval.epoch == header.epoch):
+        if step.approval is None or (header.phase is RUNNING and step.approval.epoch == header.epoch):
             continue
         workflow.put(call_attempts.without_incident(step, APPROVAL_INCIDENT, at_ms, "the request is obsolete"))
 
@@ -135,7 +136,7 @@ def attributes_of(step: Step) -> dict[str, str]:
 def _apply_request(workflow: Workflow, step: Step, event: StepEvent, offset: int, at_ms: int) -> Step:
     header = workflow.header
     terms = event.approval
-    if terms is None or event.epoch != header.epoch or header.phase is not Phase.RUNNING:
+    if terms is None or event.epoch != header.epoch or header.phase is not RUNNING:
         return step
     before = step.approval
     if approvals.is_withdrawal(terms):
@@ -199,6 +200,6 @@ def _flag_for_open_attempts(used: Approval, step: Step) -> Approval:
 
     That attempt may have been rejected, and its agent may not see a status record before this one.
     """
-    if any(a.state is AttemptState.OPEN and a.name != used.used_by for a in step.attempts):
+    if any(a.state is ATTEMPT_OPEN and a.name != used.used_by for a in step.attempts):
         return used._replace(refused=approvals.already_used(used.used_by))
     return used

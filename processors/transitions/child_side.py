@@ -24,9 +24,9 @@ from amends.processors.aggregate.safeguards.last_copies import has_destroyed_not
 from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.header import CLOSED_PHASES, Header, RollbackDetails, StoredRollback
+from amends.processors.model.state.header import CLOSED_PHASES, SUCCEEDED, Header, RollbackDetails, StoredRollback
 from amends.processors.model.state.relatives import ParentLink, ParentRequest
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.undo import UNDO_DEAD
 from amends.processors.model.step_queries import (
     find_open_incident,
     find_residue,
@@ -232,7 +232,7 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
 
 
 def _with_answer(ask: ParentRequest, current_answer: str, folded_to: int) -> ParentRequest:
-    is_reopened = ask.answer not in ("", Phase.SUCCEEDED.value)
+    is_reopened = ask.answer not in ("", SUCCEEDED.value)
     word = current_answer or (Phase.TURNED.value if is_reopened else ask.answer)
     return ask if word == ask.answer else ask._replace(answer=word, as_of=folded_to)
 
@@ -244,7 +244,7 @@ def _current_answer(workflow: Workflow) -> str:
     if header.relatives.sharing is not None and not workflow.is_rolled_back:
         if find_open_incident(header.incidents, SHARED_WORK) is not None:
             return Phase.TURNED.value
-        return "" if header.relatives.sharing.verdict == Verdict.PENDING else Phase.SUCCEEDED.value
+        return "" if header.relatives.sharing.verdict == Verdict.PENDING else SUCCEEDED.value
     if header.phase in CLOSED_PHASES:
         return header.phase.value
     return Phase.TURNED.value if waits_for_operator(workflow) else ""
@@ -284,7 +284,7 @@ def _reconciles_while_blocked(workflow: Workflow, number: int) -> bool:
 
 def _is_dead(workflow: Workflow, number: int) -> bool:
     undo = workflow.steps[number].undo
-    return undo is not None and undo.state is UndoState.DEAD
+    return undo is not None and undo.state is UNDO_DEAD
 
 
 # --- placeholders for children that have not started ------------------------------------------------------------------

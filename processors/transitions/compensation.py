@@ -26,8 +26,24 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model import undo_window
 from amends.processors.model.same_record import may_touch_the_same
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.step import ABSENT, ATTEMPT_SUCCEEDED, NO_ABANDONMENT, PRESENT, CallStatus, Step
-from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDO_DUE, UNDO_OPEN, Undo, UndoState
+from amends.processors.model.state.step import (
+    ABSENT,
+    ATTEMPT_SUCCEEDED,
+    NO_ABANDONMENT,
+    PRESENT,
+    UNKNOWN,
+    Step,
+)
+from amends.processors.model.state.undo import (
+    CLOSED_UNDO,
+    UNDO_DEAD,
+    UNDO_DUE,
+    UNDO_LOSS,
+    UNDO_NOTHING,
+    UNDO_OPEN,
+    UNDONE,
+    Undo,
+)
 from amends.processors.model.step_queries import (
     call_status,
     first_sent,
@@ -59,9 +75,7 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int, *, is_decided_a
         is_decided_alone: If the step's loss has just been accepted, the calls that it relies on are still undone.
     """
     number = step.number
-    if (
-        step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT)
-    ):  # the workflow was waiting for this
+    if step.incidents and step.undo is None and call_status(step) in (PRESENT, ABSENT):  # the awaited outcome
         step = call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN)
     was_being_finished = step.chat.is_cut_off and cut_off_calls.is_being_finished(workflow, step)
     if was_being_finished:
@@ -92,7 +106,7 @@ def put(workflow: Workflow, step: Step, offset: int, at_ms: int, *, is_decided_a
 
 
 def _is_new_loss(before: Undo | None, undo: Undo) -> bool:
-    return undo.state is UndoState.LOSS and (before is None or before.state is not UndoState.LOSS)
+    return undo.state is UNDO_LOSS and (before is None or before.state is not UNDO_LOSS)
 
 
 def _keep(workflow: Workflow, step: Step, by: str, offset: int, at_ms: int) -> None:
@@ -191,9 +205,8 @@ def _covered_by(workflow: Workflow, step: Step) -> set[int]:
 
 
 def _has_changed(before: Undo | None, undo: Undo | None) -> bool:
-    return (before and (before.state, before.doubt, before.overlap.alone)) != (
-        undo and (undo.state, undo.doubt, undo.overlap.alone)
-    )
+    was, now = (each and (each.state, each.doubt, each.overlap.alone) for each in (before, undo))
+    return was != now
 
 
 def _advance_covered(workflow: Workflow, changed: set[int], offset: int, at_ms: int) -> None:
@@ -239,10 +252,11 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
         return  # only the end of its attempt can advance it
     contract = workflow.contract_of(step)
     what = outstanding_status(step, contract)
-    if what is PRESENT and workflow.coverage.is_used and covered_steps.close_if_covered(workflow, step, at_ms):
-        return
-    if what is PRESENT and workflow.coverage.is_used and relative_undos.close_if_undone(workflow, step, at_ms):
-        return
+    if what is PRESENT and workflow.coverage.is_used:
+        if covered_steps.close_if_covered(workflow, step, at_ms):
+            return
+        if relative_undos.close_if_undone(workflow, step, at_ms):
+            return
     if undo is not None and undo.state is UNDO_DEAD and _is_given_up_unseen(step):
         reason = f"{step.tool_name} proved to have taken effect after its undo was abandoned and it was reported absent"
         step = undo_attempts.with_undo_dead(step, "undo_failed", reason, offset, at_ms)
@@ -268,15 +282,14 @@ def advance_step(workflow: Workflow, number: int, offset: int, at_ms: int) -> No
 def _report_client_retry(step: Step, offset: int, at_ms: int) -> Step:
     """Once a call's known effect is undone, report that its client's retry may have left another, unless probed."""
     undo = step.undo
-    if undo is None or undo.state not in (UndoState.UNDONE, UndoState.NOTHING) or not undo.started or step.present:
+    if undo is None or undo.state not in (UNDONE, UNDO_NOTHING) or not undo.started or step.present:
         return step
     reason = (
         f"the client retried {step.tool_name} without an idempotency key. The effect of its last try has been undone, "
         "but an earlier try may have left another one"
     )
-    return call_attempts.with_incident(
-        step.with_duplicates(may_repeat=False), "duplicate_effect", reason, offset, at_ms
-    )
+    step = step.with_duplicates(may_repeat=False)
+    return call_attempts.with_incident(step, "duplicate_effect", reason, offset, at_ms)
 
 
 def _report_replaced_result(step: Step, offset: int, at_ms: int) -> Step:
@@ -311,7 +324,6 @@ def _without_warning(step: Step, at_ms: int) -> Step:
 def window_ran_out(workflow: Workflow, step: Step, offset: int, at_ms: int) -> None:
     """Open an incident for a waiting undo whose window has closed or is about to."""
     contract = workflow.contract_of(step)
-    undo = step.undo
     closes_ms = undo_window.closes_at_ms(step, contract)
     warned_ms = undo_window.warned_at_ms(step, contract)
     if (
@@ -321,10 +333,10 @@ def window_ran_out(workflow: Workflow, step: Step, offset: int, at_ms: int) -> N
         or covered_steps.waits_for_covering_undo(workflow, step)
     ):
         return
-    if undo is not None and undo.state is UndoState.DUE and at_ms >= closes_ms:
+    if step.undo_state is UNDO_DUE and at_ms >= closes_ms:
         _, reason = _window_closed(step, contract)
         put(workflow, undo_attempts.with_undo_dead(step, undo_window.CLOSED, reason, offset, at_ms), offset, at_ms)
-    elif undo is None or undo.state is not UndoState.OPEN:
+    elif step.undo_state is not UNDO_OPEN:
         left = spell_duration(max(0, closes_ms - at_ms))
         reason = f"{step.tool_name} can be undone for {left} more, and its undo is still waiting"
         put(workflow, call_attempts.with_incident(step, undo_window.CLOSING, reason, offset, at_ms), offset, at_ms)
@@ -350,8 +362,8 @@ def _proven_absent(undo: Undo) -> Undo:
     """Close an undo whose effect proved absent. An earlier effect that was accepted as a loss remains one."""
     undo = replace(undo, warnings=NO_WARNINGS, closed_by=None, owner="")
     if undo.was_lost:
-        return replace(undo, state=UndoState.LOSS, evidence="what was sent since is proven absent")
-    return replace(undo, state=UndoState.NOTHING, evidence="proven absent")
+        return replace(undo, state=UNDO_LOSS, evidence="what was sent since is proven absent")
+    return replace(undo, state=UNDO_NOTHING, evidence="proven absent")
 
 
 def _cancel_due_undo(step: Step) -> Step:
@@ -365,7 +377,7 @@ def _cancel_due_undo(step: Step) -> Step:
 def _cancel_abandoned_undo(step: Step, at_ms: int) -> Step:
     """Close the incidents of an abandoned undo whose effect proved absent."""
     undo = step.undo
-    if undo is None or undo.state is not UndoState.DEAD:
+    if undo is None or undo.state is not UNDO_DEAD:
         return step
     for incident in step.incidents:
         step = call_attempts.without_incident(step, incident.kind, at_ms, call_attempts.PROVEN_ABSENT)
@@ -379,10 +391,8 @@ def _cancel_abandoned_undo(step: Step, at_ms: int) -> Step:
 def _with_undo(workflow: Workflow, step: Step, contract: Contract | None, offset: int, at_ms: int) -> Step:
     """Make the undo of a present step due, or open an incident if it cannot run automatically."""
     undo = step.undo
-    if undo is not None and undo.state not in CLOSED_UNDO and undo.state is not UNDO_DEAD:
-        return step
-    if undo is not None and undo.state is UNDO_DEAD:
-        return _revived(step, contract, offset, at_ms)
+    if undo is not None and undo.state not in CLOSED_UNDO:
+        return _revived(step, contract, offset, at_ms) if undo.state is UNDO_DEAD else step
     due = undo_attempts.with_undo_due(step, at_ms)
     obstacle = _obstacle(step, contract, at_ms)
     if obstacle is None:
@@ -413,7 +423,7 @@ def _may_revert_another_call(workflow: Workflow, step: Step, undo: Undo, contrac
     This can happen when another call touches the same resource, and this call may have landed either before or after
     the undo.
     """
-    if undo.state is not UndoState.UNDONE or contract is None or contract.undo is None:
+    if undo.state is not UNDONE or contract is None or contract.undo is None:
         return False
     if contract.undo.idempotency is not Idempotency.NATURAL or contract.restores == COMPARE:
         return False
@@ -425,7 +435,7 @@ def _may_revert_another_call(workflow: Workflow, step: Step, undo: Undo, contrac
 
 def _is_undone_first(workflow: Workflow, other: Step, step: Step) -> bool:
     """Whether `other` came after `step` and has been undone. A value restored by an earlier step's undo must stay."""
-    is_gone = other.undo_state in (UndoState.UNDONE, UndoState.NOTHING)
+    is_gone = other.undo_state in (UNDONE, UNDO_NOTHING)
     return is_gone and other.number not in workflow.outstanding and first_sent(other) > step.first_offset
 
 
@@ -445,7 +455,7 @@ def _revived(step: Step, contract: Contract | None, offset: int, at_ms: int) -> 
         )
     for incident in step.incidents:
         step = call_attempts.without_incident(step, incident.kind, at_ms, call_attempts.OUTCOME_KNOWN)
-    return replace(step, undo=replace(undo, state=UndoState.DUE, not_before_ms=at_ms, version=undo.version + 1))
+    return replace(step, undo=replace(undo, state=UNDO_DUE, not_before_ms=at_ms, version=undo.version + 1))
 
 
 def _obstacle(step: Step, contract: Contract | None, at_ms: int) -> tuple[str, str] | None:
@@ -467,7 +477,7 @@ def _obstacle(step: Step, contract: Contract | None, at_ms: int) -> tuple[str, s
     if undo_window.is_closed(step, contract, at_ms):
         return _window_closed(step, contract)
     if undo_arguments_for(step) is None:
-        stage = next_reconciliation_stage(step, CallStatus.PRESENT, contract, marked=True, now_ms=at_ms).stage
+        stage = next_reconciliation_stage(step, PRESENT, contract, marked=True, now_ms=at_ms).stage
         if stage in (ReconciliationStage.PROBE, ReconciliationStage.RESEND):
             return "resend", ""
         why = "needs an output that was never seen: its arguments can't be resolved"
@@ -501,11 +511,11 @@ def end_reconciliation(workflow: Workflow, step: Step, offset: int, at_ms: int) 
     contract = None if workflow.header.observe else workflow.contract_of(step)  # observe mode contacts no service
     marked = step.number in workflow.marked and not workflow.header.observe
     what = outstanding_status(step, contract) if marked else call_status(step)
-    if what is CallStatus.PRESENT and step.chat.is_cut_off:  # its key may have expired
+    if what is PRESENT and step.chat.is_cut_off:  # its key may have expired
         put(workflow, step, offset, at_ms)
-    elif what is CallStatus.PRESENT:  # its output is missing, and a re-send is no longer possible
+    elif what is PRESENT:  # its output is missing, and a re-send is no longer possible
         advance_step(workflow, step.number, offset, at_ms)
-    if what is not CallStatus.UNKNOWN or has_open_attempt(step) or at_ms < settles_at_ms(step, contract):
+    if what is not UNKNOWN or has_open_attempt(step) or at_ms < settles_at_ms(step, contract):
         return
     if step.undo is not None and step.undo.state not in CLOSED_UNDO:
         return

@@ -16,9 +16,9 @@ from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
 from amends.processors.model.state.base import truncate_text
-from amends.processors.model.state.header import TURNED_PHASES
-from amends.processors.model.state.step import ABSENT, NO_EFFECT, AttemptState, CallStatus, Step
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.header import FINISHING, SUCCEEDED, TURNED_PHASES
+from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, AttemptState, Step
+from amends.processors.model.state.undo import UNDO_LOSS
 from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
 from amends.processors.steps import call_attempts
 from amends.processors.transitions import acknowledgements, child_side, failure_policy
@@ -31,15 +31,12 @@ from amends.schemas.rules.interrupted_turns import UNCONTINUED
 from amends.schemas.rules.jobs import describe_skipped_work
 from amends.schemas.rules.versions import RULES_OF_1_0
 
-_FINISHING: Final = Phase.FINISHING
 _SIMILAR_CALL = (
     "{} was called with other arguments than before a resume, and both calls took effect (the earlier one is step {}). "
     "If such calls are one, give them one call_id, and otherwise give each its own. If the tool declares no resources, "
     "check its later calls too"
 )
 _GIVEN_UP = "an agent failed after it was replaced, and its successor was interrupted. The turn keeps its calls of {}"
-_LOSS: Final = UndoState.LOSS
-_SUCCEEDED: Final = Phase.SUCCEEDED
 _TURNED: Final = Phase.TURNED
 
 DUPLICATE_EFFECT = "duplicate_effect"
@@ -47,9 +44,9 @@ DUPLICATE_EFFECT = "duplicate_effect"
 
 def close(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Close the workflow if nothing is outstanding, or reopen it if something is. A RUNNING one never closes here."""
-    if workflow.header.phase is _FINISHING:
+    if workflow.header.phase is FINISHING:
         _finish(workflow, offset, at_ms)
-    elif workflow.header.phase is _SUCCEEDED and any(step.handling.handled for step in workflow.steps):
+    elif workflow.header.phase is SUCCEEDED and any(step.handling.handled for step in workflow.steps):
         set_reviewing(workflow, handled_requests.review(workflow, offset, at_ms) or _has_rechecks(workflow))
         _report_duplicates(workflow, offset, at_ms)
     elif workflow.header.is_reviewing:  # a rollback takes over the handled requests
@@ -92,7 +89,7 @@ def _closing_phase(workflow: Workflow) -> Phase:
     lost = (
         workflow.outstanding
         or child_side.is_gone(header)
-        or any(s.undo_state is _LOSS and not stays_on_request(s, header) for s in workflow.steps)
+        or any(s.undo_state is UNDO_LOSS and not stays_on_request(s, header) for s in workflow.steps)
     )
     return Phase.CLOSED_WITH_LOSS if lost else Phase.COMPENSATED
 
@@ -104,32 +101,33 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         replaced_agents.leave_out(workflow, offset, at_ms)
     unsure = workflow.unsure if header.observe else workflow.expected()
     released = abandoned_steps.find_released(workflow) if header.rollbacks else set[int]()
-    unsure = {number for number in unsure - released if not workflow.steps[number].handling.handled}
+    steps = workflow.steps
+    unsure = {number for number in unsure - released if not steps[number].handling.handled}
     undoing = workflow.outstanding | (workflow.undoing & workflow.marked)
     awaits_undos = undoing - released and not header.observe
     if header.replay.unread or awaits_undos:
         return
-    if unsure and not all(abandoned_steps.is_given_up(workflow.steps[number]) for number in unsure):
+    if unsure and not all(abandoned_steps.is_given_up(steps[number]) for number in unsure):
         return
-    denied = [step for step in workflow.steps if _is_denied(step, workflow)]
+    denied = [step for step in steps if _is_denied(step, workflow)]
     reason = f"success was reported, but {denied[0].tool_name} {DENIED}" if denied else ""
     is_old_job = header.job.retry_within_ms and header.rules < RULES_OF_1_0
     if denied and not (jobs_before_1_0.keeps_work(workflow, denied) if is_old_job else header.keeps_answer):
         failure_policy.fail(workflow, None, reason, offset, at_ms)
         return
     for number in sorted(unsure):
-        step = call_attempts.without_incident(workflow.steps[number], "unknown", at_ms, "the call was abandoned")
+        step = call_attempts.without_incident(steps[number], "unknown", at_ms, "the call was abandoned")
         workflow.put(abandoned_steps.reported(step, offset, at_ms))
     for number in sorted(released):
-        workflow.put(abandoned_steps.release(workflow, workflow.steps[number], offset, at_ms))
-    for step in workflow.steps:
+        workflow.put(abandoned_steps.release(workflow, steps[number], offset, at_ms))
+    for step in steps:
         if step.job.is_taken_for_failed and call_status(step) is not ABSENT:
             workflow.put(step.with_handling(handled=True, optional=False))
     is_reviewing = handled_requests.review(workflow, offset, at_ms) or (header.is_reviewing and _has_rechecks(workflow))
     for step in workflow.steps_with_incidents():
         if step.number not in workflow.marked:
             workflow.put(call_attempts.without_incident(step, "unknown", at_ms, call_attempts.OUTCOME_KNOWN))
-    for step in workflow.steps:
+    for step in steps:
         if step.reconciliation.is_doubted and step.number not in workflow.marked:
             workflow.put(doubted_refusals.report_finding(step, offset, at_ms))
     _report_duplicates(workflow, offset, at_ms)
@@ -143,7 +141,7 @@ def _finish(workflow: Workflow, offset: int, at_ms: int) -> None:
         workflow.with_incident("failed_after_success", describe_skipped_work(skipped), offset, at_ms)
     elif header.lease.has_ignored_failure and header.chat.interruption == UNCONTINUED:
         _report_given_up(workflow, offset, at_ms)
-    workflow.update_header(phase=Phase.SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing)
+    workflow.update_header(phase=SUCCEEDED, closed_at_ms=at_ms, is_reviewing=is_reviewing)
 
 
 def note_doubled(workflow: Workflow, success: WorkflowEvent) -> None:
@@ -197,7 +195,7 @@ def _report_races(workflow: Workflow, offset: int, at_ms: int) -> None:
 
 def _report_given_up(workflow: Workflow, offset: int, at_ms: int) -> None:
     """Name the effects that an interrupted turn keeps although a replaced agent has failed."""
-    done = (step for step in workflow.steps if step.child is None or step.child.closed_as == _SUCCEEDED)
+    done = (step for step in workflow.steps if step.child is None or step.child.closed_as == SUCCEEDED)
     tools = {step.tool_name for step in done if step.effect is not NO_EFFECT and _is_kept(step, workflow)}
     if tools:
         workflow.with_incident("failed_after_success", _GIVEN_UP.format(", ".join(sorted(tools))), offset, at_ms)
@@ -213,7 +211,7 @@ def _find_first_try(step: Step) -> str:
 
 def _is_kept(step: Step, workflow: Workflow) -> bool:
     is_abandoned = abandoned_steps.is_abandoned(step)  # it has an incident of its own
-    took_effect = call_status(step) is CallStatus.PRESENT and step.origin is not Origin.EXISTED
+    took_effect = call_status(step) is PRESENT and step.origin is not Origin.EXISTED
     return step.number not in workflow.marked and took_effect and not is_abandoned
 
 
@@ -242,7 +240,7 @@ def _is_denied(step: Step, workflow: Workflow) -> bool:
         have_digests = other.call_digest and step.call_digest
         if have_digests and other.call_digest != step.call_digest:
             continue
-        is_superseded = call_status(other) is CallStatus.PRESENT or (is_late_refusal and _was_refused(other))
+        is_superseded = call_status(other) is PRESENT or (is_late_refusal and _was_refused(other))
         if is_superseded:
             return False
     return True

@@ -21,7 +21,7 @@ from enum import StrEnum
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
 from amends.processors.model.state.base import truncate_text
-from amends.processors.model.state.header import TURNED_PHASES, Header
+from amends.processors.model.state.header import FINISHING, RUNNING, SUCCEEDED, TURNED_PHASES, Header
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
 from amends.schemas.inputs.durations import spell_duration
@@ -45,13 +45,13 @@ class Action(StrEnum):
 
 
 TABLE: dict[tuple[Phase, Signal], Action] = {
-    (Phase.RUNNING, Signal.CLAIM): Action.FINISH,
-    (Phase.RUNNING, Signal.FAILURE): Action.TURN,
-    (Phase.RUNNING, Signal.REQUEST): Action.TURN,
-    (Phase.FINISHING, Signal.FAILURE): Action.TURN,
-    (Phase.FINISHING, Signal.REQUEST): Action.TURN,
-    (Phase.SUCCEEDED, Signal.FAILURE): Action.INCIDENT,
-    (Phase.SUCCEEDED, Signal.REQUEST): Action.TURN,
+    (RUNNING, Signal.CLAIM): Action.FINISH,
+    (RUNNING, Signal.FAILURE): Action.TURN,
+    (RUNNING, Signal.REQUEST): Action.TURN,
+    (FINISHING, Signal.FAILURE): Action.TURN,
+    (FINISHING, Signal.REQUEST): Action.TURN,
+    (SUCCEEDED, Signal.FAILURE): Action.INCIDENT,
+    (SUCCEEDED, Signal.REQUEST): Action.TURN,
     **{(phase, Signal.REQUEST): Action.TURN for phase in TURNED_PHASES},
 }
 
@@ -105,7 +105,7 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
         return None
     if event.kind is TimeoutKind.HEARTBEAT:
         was_renewed = event.armed_offset != header.armed_offset  # the agent wrote after the Timeout was proposed
-        if header.phase is not Phase.RUNNING or was_renewed:
+        if header.phase is not RUNNING or was_renewed:
             return None
         if header.lease.awaits_agent:
             return _finish_overdue_reason(header, at_ms)
@@ -120,7 +120,7 @@ def timeout_reason(header: Header, event: Timeout, idle_gaps: IdleGaps, at_ms: i
         silent_ms = at_ms - header.armed_at_ms
         silence = f"{silent_ms / 1000:.1f} s" if silent_ms < 120_000 else spell_duration(silent_ms)
         return f"the agent went silent for {silence} (lease {lease})"
-    if header.phase not in (Phase.RUNNING, Phase.FINISHING):
+    if header.phase not in (RUNNING, FINISHING):
         return None  # the workflow ended between the proposal and its append
     if is_being_finished(header):
         return _finish_overdue_reason(header, at_ms)

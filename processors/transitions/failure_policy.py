@@ -15,12 +15,11 @@ from __future__ import annotations
 
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_of
-from amends.processors.model.state.header import Header
-from amends.processors.model.state.step import AttemptState, CallStatus, Step
+from amends.processors.model.state.header import FINISHING, RUNNING, Header
+from amends.processors.model.state.step import ABSENT, AttemptState, Step
 from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.transitions import rollback
 from amends.schemas._record import replace
-from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import MISSING_CREDENTIAL, Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy, PastPivot
@@ -32,7 +31,7 @@ _INCIDENTS = {
     FailedBy.SILENCE: "agent_silent",
     FailedBy.DEADLINE: "deadline_passed",
 }
-_GOING = (Phase.RUNNING, Phase.FINISHING)
+_GOING = (RUNNING, FINISHING)
 ALL = ""
 """The key under which the failed calls of all tools are counted."""
 
@@ -73,7 +72,7 @@ def has_failed(workflow: Workflow) -> bool:
 def is_past_pivot(workflow: Workflow) -> bool:
     """Whether a pivot call may have taken effect and is not marked for compensation."""
     return any(
-        is_pivot(workflow, step) and step.number not in workflow.marked and call_status(step) is not CallStatus.ABSENT
+        is_pivot(workflow, step) and step.number not in workflow.marked and call_status(step) is not ABSENT
         for step in workflow.steps
     )
 
@@ -143,7 +142,7 @@ def _vacate(workflow: Workflow, reason: str, offset: int, at_ms: int, why: str) 
     here = rollback.RollbackTarget(offset, f"{why} nothing is undone: it waits for an agent to finish it")
     is_too_often = len(workflow.header.rollbacks) >= PARTIAL_ROLLBACKS_MAX
     if is_too_often:  # another rollback would be a full one, so keep the epoch and open an incident
-        workflow.update_header(phase=Phase.RUNNING, failures=replace(workflow.header.failures, calls=()))
+        workflow.update_header(phase=RUNNING, failures=replace(workflow.header.failures, calls=()))
         workflow.update_rollback(at_ms=at_ms)
     else:
         rollback.start_rollback(workflow, reason, offset, at_ms, here)

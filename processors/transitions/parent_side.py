@@ -32,8 +32,17 @@ from amends.processors.aggregate.safeguards.last_copies import find_destroyer
 from amends.processors.aggregate.safeguards.relative_undos import list_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.step import Attempt, AttemptState, CallStatus, Child, JobCall, Step
-from amends.processors.model.state.undo import CLOSED_UNDO, Undo, UndoState
+from amends.processors.model.state.header import SUCCEEDED
+from amends.processors.model.state.step import (
+    ATTEMPT_SUCCEEDED,
+    PRESENT,
+    Attempt,
+    CallStatus,
+    Child,
+    JobCall,
+    Step,
+)
+from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDO_LOSS, UNDO_NOTHING, UNDONE, Undo, UndoState
 from amends.processors.steps.call_attempts import with_incident, without_incident
 from amends.processors.steps.undo_attempts import with_undo_due
 from amends.schemas._record import replace
@@ -59,10 +68,10 @@ from amends.schemas.rules.parent_child import int_attribute
 CHILD_WAITS = "child_waits"
 
 _ENDS = {
-    Phase.COMPENSATED.value: UndoState.UNDONE,
-    Phase.CLOSED_WITH_LOSS.value: UndoState.LOSS,
-    Phase.TURNED.value: UndoState.DEAD,
-    Phase.SUCCEEDED.value: UndoState.NOTHING,
+    Phase.COMPENSATED.value: UNDONE,
+    Phase.CLOSED_WITH_LOSS.value: UNDO_LOSS,
+    Phase.TURNED.value: UNDO_DEAD,
+    SUCCEEDED.value: UNDO_NOTHING,
 }
 
 
@@ -85,7 +94,7 @@ def announced(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int)
     named, since_ms = (offset, at_ms) if original == NOWHERE else (original, workflow.header.started_at_ms)
     if workflow.find(step_id_of(child_id, named)) is not None:
         return None
-    there = Attempt("", AttemptState.SUCCEEDED, event.epoch, offset, ended_offset=offset, ended_at_ms=at_ms)
+    there = Attempt("", ATTEMPT_SUCCEEDED, event.epoch, offset, ended_offset=offset, ended_at_ms=at_ms)
     call = workflow.find(event.attributes.get(QUEUED_BY, ""))
     if sends := [each for each in (call.attempts if call else ()) if not each.repeats]:
         # However late a job starts, it is on the same side of a savepoint as the call that queued it.
@@ -106,7 +115,7 @@ def announced(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int)
 
 def advance_child(step: Step, what: CallStatus, at_ms: int) -> Step:
     """Make the rollback request due for a child that is marked for compensation and has none yet."""
-    return with_undo_due(step, at_ms) if what is CallStatus.PRESENT and step.undo is None else step
+    return with_undo_due(step, at_ms) if what is PRESENT and step.undo is None else step
 
 
 def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> Step | None:
@@ -119,13 +128,13 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     as_of = int_attribute(event, AS_OF)
     if step is None or step.child is None or step.number not in workflow.marked or end is None:
         return None
-    if end is UndoState.UNDONE and UNBORN in event.attributes:
-        end = UndoState.NOTHING
+    if end is UNDONE and UNBORN in event.attributes:
+        end = UNDO_NOTHING
     undo = step.undo or Undo()
     before = step.child.closed_as
-    was_unborn = undo.state is UndoState.NOTHING and before == Phase.COMPENSATED.value
-    is_kept = event.closed_as == Phase.SUCCEEDED.value
-    has_begun = is_kept or end is not UndoState.NOTHING
+    was_unborn = undo.state is UNDO_NOTHING and before == Phase.COMPENSATED.value
+    is_kept = event.closed_as == SUCCEEDED.value
+    has_begun = is_kept or end is not UNDO_NOTHING
     had_begun = bool(before) and not was_unborn
     if (has_begun, as_of) < (had_begun, step.child.as_of):  # a child that started wins, then the newer answer
         return None
@@ -134,7 +143,7 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
         updated = replace(updated, destroys=False if DESTROYED_NOTHING in event.attributes else None)
     if end is undo.state:
         return _with_warnings(updated, event)
-    if end is not UndoState.DEAD:
+    if end is not UNDO_DEAD:
         return _with_warnings(_close_child_undo(updated, undo, end, offset, at_ms), event)
     is_ruled = undo.state in CLOSED_UNDO and before in ("", Phase.TURNED.value)
     return updated if is_ruled else _waiting(updated, undo, offset, at_ms)
@@ -182,8 +191,8 @@ def _started_offset(step: Step) -> int:
 
 
 def _close_child_undo(step: Step, undo: Undo, end: UndoState, offset: int, at_ms: int) -> Step:
-    text = {UndoState.UNDONE: "undone", UndoState.NOTHING: "never started"}.get(end, "closed with a loss")
-    if step.child is not None and step.child.closed_as == Phase.SUCCEEDED.value:
+    text = {UNDONE: "undone", UNDO_NOTHING: "never started"}.get(end, "closed with a loss")
+    if step.child is not None and step.child.closed_as == SUCCEEDED.value:
         text = "kept for its other callers"
     closed = replace(
         undo,
@@ -216,7 +225,7 @@ def _waiting(step: Step, undo: Undo, offset: int, at_ms: int) -> Step:
     reason = truncate_text(f"{step.tool_name} is not undone: all its remaining steps wait for an operator")
     dead = replace(
         undo,
-        state=UndoState.DEAD,
+        state=UNDO_DEAD,
         covered_before=NOWHERE,
         version=undo.version + 1,
         evidence="",

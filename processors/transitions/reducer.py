@@ -29,7 +29,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.amounts import with_amount
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.header import NOT_STARTED, RUNNING, TURNED_PHASES
+from amends.processors.model.state.header import NOT_STARTED, RUNNING, SUCCEEDED, TURNED_PHASES
 from amends.processors.model.state.step import ABSENT, UNKNOWN, Step
 from amends.processors.model.step_queries import call_status, find_open_incident, is_doubted_refusal
 from amends.processors.steps import call_attempts, operator_decisions, outages, undo_attempts, undo_edits
@@ -84,7 +84,6 @@ _FAILED: Final = StepStatus.FAILED
 _STEP_SUCCEEDED: Final = StepStatus.SUCCEEDED
 _ANSWERS: Final = (_STEP_SUCCEEDED, _FAILED, StepStatus.UNKNOWN)
 _COMPENSATOR: Final = Party.COMPENSATOR
-_SUCCEEDED: Final = Phase.SUCCEEDED
 _WORKFLOW_STARTED: Final = WorkflowStatus.STARTED
 _OF_AGENTS: Final = (StepEvent, WorkflowEvent)
 _CHILD_CLOSED: Final = WorkflowStatus.CHILD_CLOSED
@@ -286,7 +285,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
         after = late_findings.apply_unchanged(after, attributes[UNCHANGED], offset)
     if event.writer is _COMPENSATOR and status in _ANSWERS and after.attempts != step.attempts:
         after = outages.after_resend(after, attributes, at_ms)
-    is_kept = workflow.header.phase is _SUCCEEDED and not workflow.is_marked_step(after)
+    is_kept = workflow.header.phase is SUCCEEDED and not workflow.is_marked_step(after)
     if is_kept and not event.call_id.endswith(UNDONE_BY_RELATIVE):
         after = _after_success(step, after, offset, at_ms)
     needs_approval = event.approval is not None or (declared is not None and declared.approval_ms is not None)
@@ -376,7 +375,8 @@ def _is_unknown(workflow: Workflow, event: Resolution) -> bool:
 
 
 def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms: int) -> None:
-    if event.decision is Decision.REPLAY_PLAN:
+    decision = event.decision
+    if decision is Decision.REPLAY_PLAN:
         for shown in event.shown:
             retry = dataclasses.replace(
                 event, decision=Decision.RETRY, step_id=shown.step_id, version=shown.version, shown=()
@@ -391,7 +391,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     is_ready_for_undo = step.number in workflow.marked and step.number not in workflow.live
     if AFTER_UNDO in event.attributes:
         after = undo_rechecks.apply_answer(workflow, step, event, offset, at_ms)
-    elif event.decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
+    elif decision in (Decision.PRESENT, Decision.ABSENT, Decision.UNKNOWN, Decision.MARK_ABSENT):
         if event.probe_number is None:
             after = call_attempts.apply_evidence(step, event, offset, at_ms)
         elif is_doubted_refusal(step):
@@ -408,18 +408,18 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         if step.number not in workflow.marked:  # a marked step is simply undone
             if not is_doubted_refusal(step):
                 after = call_attempts.unless_known_absent(step, after, event, offset, at_ms)
-            elif workflow.header.phase is _SUCCEEDED and not step.present:
+            elif workflow.header.phase is SUCCEEDED and not step.present:
                 after = doubted_refusals.report_finding(after, offset, at_ms)
-    elif event.decision in (Decision.APPROVE, Decision.REJECT):
+    elif decision in (Decision.APPROVE, Decision.REJECT):
         after = approvals.apply_approval_decision(workflow, step, event, at_ms)
     elif action_of(event) is Action.RETRY_NOW:
         after = operator_decisions.apply_retry_now(step, event, workflow.contract_of(step), at_ms)
     elif is_probe_request(event):
         after = operator_decisions.apply_probe_request(step, event, workflow.contract_of(step))
-    elif event.decision is Decision.EDIT_ARGS:
+    elif decision is Decision.EDIT_ARGS:
         after = undo_edits.apply_edit(step, event, workflow.contract_of(step), offset, at_ms)
     elif IN_ADVANCE in event.attributes and step.undo is None:
-        is_valid = event.decision is Decision.ACCEPT_LOSS and step.effect is Effect.IRREVERSIBLE
+        is_valid = decision is Decision.ACCEPT_LOSS and step.effect is Effect.IRREVERSIBLE
         after = step.with_decisions(loss_accepted_by=truncate_text(event.by)) if is_valid else step
     elif step.undo is None and not is_ready_for_undo:
         return  # there is nothing to undo, or a send is in flight that the operator has not seen
@@ -428,7 +428,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
     if after.reconciliation.probes > step.reconciliation.probes:
         after = outages.after_probe(after, event.attributes, workflow.contract_of(step), at_ms)
     put(workflow, after, offset, at_ms, is_decided_alone=not keeps_earlier_calls(event))
-    if event.decision is Decision.PRESENT:
+    if decision is Decision.PRESENT:
         _correct_first_tries(workflow, after, offset, at_ms)
 
 

@@ -22,7 +22,7 @@ from typing import NamedTuple
 from amends.processors.aggregate.opposite_calls import close_opposite_calls
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.header import CLOSED_PHASES, Savepoint, StoredRollback
+from amends.processors.model.state.header import CLOSED_PHASES, RUNNING, Savepoint, StoredRollback
 from amends.processors.transitions import acknowledgements
 from amends.processors.transitions.compensation import advance_all_steps, renew_probes
 from amends.schemas._record import replace
@@ -63,7 +63,7 @@ def start_rollback(
     savepoints = tuple(s for s in header.rollback.savepoints if s.offset <= at)
     changed = replace(
         header,
-        phase=Phase.TURNED if final else Phase.RUNNING,
+        phase=Phase.TURNED if final else RUNNING,
         epoch=header.epoch + 1,
         rollbacks=(*kept, made),
         rollback=replace(header.rollback, at_ms=at_ms, reason=reason, savepoints=savepoints),
@@ -91,7 +91,7 @@ def take_savepoint(workflow: Workflow, name: str, epoch: int, offset: int, behin
         behind: The last offset that had been acknowledged to the agent, or NOWHERE if the event does not say.
     """
     header = workflow.header
-    is_current = header.phase is Phase.RUNNING and epoch == header.epoch
+    is_current = header.phase is RUNNING and epoch == header.epoch
     if not is_current or not name:
         return
     before = next((s for s in header.rollback.savepoints if s.name == truncate_text(name)), None)

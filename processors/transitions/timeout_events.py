@@ -5,7 +5,7 @@ from __future__ import annotations
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state.step import ATTEMPT_OPEN, Step
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.undo import UNDO_DUE
 from amends.processors.model.undo_window import armed_offset
 from amends.processors.steps import call_attempts, undo_attempts
 from amends.processors.steps.reconciliation import last_end_offset
@@ -31,21 +31,22 @@ from amends.schemas.rules.unanswered_pauses import read_prepared_success
 def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, idle_gaps: IdleGaps) -> None:
     """Apply a Timeout, unless it was appended too early or a later event has re-armed its timer."""
     step = workflow.find(event.step_id)
-    match event.kind:
+    kind = event.kind
+    match kind:
         case TimeoutKind.HEARTBEAT | TimeoutKind.DEADLINE:
             reason = failure_detection.timeout_reason(workflow.header, event, idle_gaps, at_ms)
             if reason is None:
                 return
-            if event.kind is TimeoutKind.HEARTBEAT and _succeed_at_expiry(workflow, offset, at_ms):
+            if kind is TimeoutKind.HEARTBEAT and _succeed_at_expiry(workflow, offset, at_ms):
                 return
-            if event.kind is TimeoutKind.HEARTBEAT and waiting_jobs.may_wait(workflow):
+            if kind is TimeoutKind.HEARTBEAT and waiting_jobs.may_wait(workflow):
                 waiting_jobs.wait_for_retry(workflow, reason, offset, at_ms)
                 return
-            is_finish_overdue = workflow.header.failures.finishing_since_ms and event.kind is TimeoutKind.DEADLINE
+            is_finish_overdue = workflow.header.failures.finishing_since_ms and kind is TimeoutKind.DEADLINE
             if workflow.header.lease.awaits_agent or is_finish_overdue:  # its policy is to finish past the pivot
                 workflow.with_incident("unfinished", reason, offset, at_ms)
                 return
-            by = FailedBy.SILENCE if event.kind is TimeoutKind.HEARTBEAT else FailedBy.DEADLINE
+            by = FailedBy.SILENCE if kind is TimeoutKind.HEARTBEAT else FailedBy.DEADLINE
             failure_policy.fail(workflow, by, reason, offset, at_ms)
         case TimeoutKind.STEP:
             if event.attempt is None:  # it reports an unserved lane, which changes no workflow
@@ -99,4 +100,4 @@ def _is_step_due(step: Step, event: Timeout, at_ms: int) -> bool:
 
 def _is_undo_due(step: Step, at_ms: int) -> bool:
     undo = step.undo
-    return undo is not None and (undo.state is UndoState.DUE or at_ms >= undo.opened_at_ms + undo.lease_ms)
+    return undo is not None and (undo.state is UNDO_DUE or at_ms >= undo.opened_at_ms + undo.lease_ms)

@@ -11,9 +11,9 @@ from amends.processors.aggregate import status_shards
 from amends.processors.aggregate.cut_off_calls import has_returned
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import truncate_text
-from amends.processors.model.state.header import Header
+from amends.processors.model.state.header import FINISHING, RUNNING, SUCCEEDED, Header
 from amends.processors.model.state.step import ABSENT, ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step
-from amends.processors.model.state.undo import UndoState
+from amends.processors.model.state.undo import UNDO_LOSS
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions import rollback, undo_order
@@ -32,7 +32,6 @@ from amends.schemas.attributes.undo_requests import (
     OLDER_TASKS,
     UNDO_REQUEST,
 )
-from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect, stays_after_undo
 from amends.schemas.facts import Origin, Resolution, WorkflowEvent
 from amends.schemas.rules.parent_child import int_attribute
@@ -106,7 +105,7 @@ def is_being_checked(header: Header) -> bool:
 def find_intent(header: Header) -> Intent | None:
     """Return the intent that can be confirmed. An agent that goes on with a paused turn thereby withdraws it."""
     intent = header.undo_request.intent
-    if intent is None or header.phase not in (Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED):
+    if intent is None or header.phase not in (RUNNING, FINISHING, SUCCEEDED):
         return None
     return intent if _is_job(header) or (_is_at_rest(header) and header.armed_offset < intent.first_offset) else None
 
@@ -116,7 +115,7 @@ def _is_job(header: Header) -> bool:
 
 
 def _is_at_rest(header: Header) -> bool:
-    return header.phase is Phase.SUCCEEDED or header.current_stop is not None
+    return header.phase is SUCCEEDED or header.current_stop is not None
 
 
 def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
@@ -242,4 +241,4 @@ def lacks_undo_arguments(step: Step) -> bool:
 
 
 def _is_loss(step: Step) -> bool:
-    return step.undo_state is UndoState.LOSS
+    return step.undo_state is UNDO_LOSS

@@ -22,7 +22,17 @@ from amends.processors.aggregate.safeguards import later_writes, relative_undos
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.policy import policy_error, policy_text_to_store
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.header import CLOSED_PHASES, DEFAULT_WORKFLOW_LEASE_MS, AgentStop, Header, StopKind
+from amends.processors.model.state.header import (
+    CLOSED_PHASES,
+    DEFAULT_WORKFLOW_LEASE_MS,
+    FINISHING,
+    NOT_STARTED,
+    RUNNING,
+    SUCCEEDED,
+    AgentStop,
+    Header,
+    StopKind,
+)
 from amends.processors.model.state.relatives import ParentLink, Sharing
 from amends.processors.transitions import (
     child_side,
@@ -78,7 +88,6 @@ from amends.schemas.attributes.workflows import (
     SILENT_SINCE,
     TENANT,
 )
-from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy
 from amends.schemas.rules.abandoned_calls import steps_in
@@ -99,7 +108,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
     """Apply a STARTED, which begins the workflow or asks to resume it."""
     header = workflow.header
     attributes = event.attributes
-    if header.phase is not Phase.NONE:  # the workflow exists; the status record tells the agent whether it resumed it
+    if header.phase is not NOT_STARTED:  # the workflow exists; the status record tells the agent whether it resumed it
         workflow.update_header(asked_offset=offset)
         status_shards.invite(workflow, event)
         if header.phase in CLOSED_PHASES and not header.superseded and not child_side.may_begin(event):
@@ -129,7 +138,7 @@ def apply_start(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: in
         applied_to=offset,
         started_offset=offset,
         started_at_ms=at_ms,
-        phase=Phase.RUNNING,
+        phase=RUNNING,
         agent_id=truncate_text(event.agent_id),
         tenant=truncate_text(attributes[TENANT]) if TENANT in attributes else "",
         scope=truncate_text(attributes.get(SCOPE, "")),
@@ -197,7 +206,7 @@ def _note_interruption(workflow: Workflow, event: WorkflowEvent) -> None:
     paused = event.attributes.get(PAUSED)
     if event.error is None and paused is None and header.lease.stop is None:
         return
-    has_owner = header.phase is Phase.RUNNING and not header.lease.awaits_agent
+    has_owner = header.phase is RUNNING and not header.lease.awaits_agent
     if not has_owner or failure_detection.is_from_other_scope(header, event):
         return
     stop = None
@@ -268,7 +277,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             workflow.update_header(fenced_offset=offset)
         return
     signal, reason = found
-    if status is WorkflowStatus.SUCCEEDED and workflow.header.phase in (Phase.FINISHING, Phase.SUCCEEDED):
+    if status is WorkflowStatus.SUCCEEDED and workflow.header.phase in (FINISHING, SUCCEEDED):
         unanswered_calls.abandon_late(workflow, event, offset, at_ms)
     match failure_detection.action_for(workflow.header.phase, signal):
         case Action.TURN:
@@ -286,7 +295,7 @@ def apply_workflow_event(workflow: Workflow, event: WorkflowEvent, offset: int, 
             if workflow.header.lease.if_unanswered:
                 workflow.put_header(workflow.header.with_stop(None))
             result_offset = locate_result(event, offset) if RESULT in attributes else NOWHERE
-            workflow.update_header(phase=Phase.FINISHING)
+            workflow.update_header(phase=FINISHING)
             if result_offset != workflow.header.job.result_offset:
                 workflow.update_job(result_offset=result_offset)
             unanswered_calls.abandon(workflow, event, offset, at_ms)
@@ -325,7 +334,7 @@ def _apply_heartbeat(workflow: Workflow, event: WorkflowEvent, offset: int, at_m
         shared_children.apply_heartbeat(workflow, event, offset, at_ms)
         if INTERRUPTION in attributes and not failure_detection.is_from_other_scope(workflow.header, event):
             interrupted_turns.mark(workflow, attributes[INTERRUPTION])
-        if KEEPS_ANSWER in attributes and workflow.header.phase is Phase.FINISHING:
+        if KEEPS_ANSWER in attributes and workflow.header.phase is FINISHING:
             workflow.update_header(keeps_answer=True)
         if CHOICE in attributes:
             workflow.update_job(has_choices=True)
@@ -353,7 +362,7 @@ def _apply_refusal(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms:
     """End a workflow that a block has refused, whatever its policy. It has steps only if its writer did not wait."""
     reason = "" if workflow.steps else truncate_text(event.reason)
     workflow.update_rollback(refusal=reason)
-    if reason and workflow.header.phase is Phase.RUNNING:
+    if reason and workflow.header.phase is RUNNING:
         rollback.start_rollback(workflow, reason, offset, at_ms)
 
 

@@ -8,7 +8,7 @@ from msgspec import Struct, field
 
 from amends.processors.aggregate.safeguards.records import is_overwrite
 from amends.processors.model.state.step import ABSENT, Step
-from amends.processors.model.state.undo import UNDO_DEAD, UndoState
+from amends.processors.model.state.undo import UNDO_DEAD, UNDO_LOSS
 from amends.processors.model.step_queries import call_status, generated_target
 from amends.schemas.contract import COMPARE, Contract, Effect, is_restorable
 from amends.schemas.facts import Origin
@@ -59,7 +59,7 @@ class SafeguardIndex(Struct):
 
     def _note_destruction(self, step: Step, contract: Contract | None, marked: bool, outstanding: bool) -> None:
         state = None if step.undo is None else step.undo.state
-        remains = outstanding or state is UndoState.LOSS if marked else call_status(step) is not ABSENT
+        remains = outstanding or state is UNDO_LOSS if marked else call_status(step) is not ABSENT
         remains = (remains or _may_be_masked(step)) and destroys_data(step, contract)
         is_being_undone = outstanding and state is not UNDO_DEAD
         _set(self.recovering, step, remains and is_being_undone)

@@ -34,7 +34,7 @@ from amends.processors.aggregate.view import WorkflowView
 from amends.processors.model.state.base import NOWHERE, truncate_text
 from amends.processors.model.state.relatives import HeardCall
 from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, Step
-from amends.processors.model.state.undo import UNDO_DUE, UndoState
+from amends.processors.model.state.undo import UNDO_DUE, UNDO_LOSS
 from amends.processors.model.step_queries import call_status, has_open_attempt, may_still_land, undo_terms_of
 from amends.schemas.contract import Effect
 from amends.schemas.facts import RelativeCall
@@ -93,7 +93,7 @@ def _describe(workflow: WorkflowView, step: Step) -> HeardCall:
     undone = [
         s for s in undos if s.undo and s.undo.overlap.by_agent_at_ms and s.undo.covered_before == step.first_offset
     ]
-    is_left = bool(undone) or step.undo_state is UndoState.LOSS
+    is_left = bool(undone) or step.undo_state is UNDO_LOSS
     is_undone = is_marked and step.number not in workflow.outstanding and not is_left
     is_gone = (status is ABSENT or is_undone) and not may_still_land(step)
     stays = is_left or step.effect is Effect.IRREVERSIBLE or contract is None or contract.undo is None

@@ -66,36 +66,37 @@ def _find_danger(
 ) -> tuple[str, str]:
     """Return the first danger that no operator has overruled and a sentence about it, or two empty strings."""
     overruled = undo.decision.overruled
+    tool = step.tool_name
     if _may_be_anothers(step, contract) and Danger.NOT_OURS not in overruled:
         if is_doubted_refusal(step):
             return Danger.NOT_OURS, (
-                f"{step.tool_name} was refused, but its probe has found an effect under the call's key. Its client has "
+                f"{tool} was refused, but its probe has found an effect under the call's key. Its client has "
                 "probably tried twice. Undo the effect, unless a later try has found it and relies on it"
             )
         if step.reconciliation.recheck_at_ms or 0 < step.reconciliation.reply_at_ms <= step.reconciliation.probed_at_ms:
             return Danger.NOT_OURS, (
-                f"the probe of {step.tool_name} has found an effect after the agent went on without it. amends cannot "
+                f"the probe of {tool} has found an effect after the agent went on without it. amends cannot "
                 "tell whether this call made it or another caller did, such as a user who has tried again. "
                 "If the probe searches by the call's key, let it show that key in its evidence to avoid this"
             )
         return Danger.NOT_OURS, (
-            f"amends cannot tell whether {step.tool_name} made its effect or found it already there, so the undo may "
+            f"amends cannot tell whether {tool} made its effect or found it already there, so the undo may "
             "remove another caller's work"
         )
     if same is not None and Danger.SAME_UNDO not in overruled:
         return Danger.SAME_UNDO, (
-            f"{step.tool_name} returned the same id as the call in step {same.step_id}, so its undo may repeat the "
+            f"{tool} returned the same id as the call in step {same.step_id}, so its undo may repeat the "
             "undo of that step. It is needed only if both calls had an effect"
         )
     if step.later_writers and (writer := find_later_writer(workflow, step)):
         return Danger.OVERWRITTEN, (
-            f"workflow {writer!r} of the same task has written the record of {step.tool_name} since, so this undo "
+            f"workflow {writer!r} of the same task has written the record of {tool} since, so this undo "
             "would revert that write too. If its value is to stay, accept the loss"
         )
     withheld_for = workflow.header.undo_request.withheld_for
     if withheld_for and Danger.RELIED_ON not in overruled:
         return Danger.RELIED_ON, (
-            f"the application has asked to undo {step.tool_name}, but {withheld_for}, and may rely on "
+            f"the application has asked to undo {tool}, but {withheld_for}, and may rely on "
             "this call. If it does, accept the loss"
         )
     number = step.number
@@ -103,7 +104,7 @@ def _find_danger(
         destroyer = find_destroyer(workflow, step)
         if destroyer and (undo.state is UNDO_DEAD or not _would_wait(workflow, step)):
             return Danger.LAST_COPY, (
-                f"the undo of {step.tool_name} deletes data that may be the last copy, because {destroyer} may have "
+                f"the undo of {tool} deletes data that may be the last copy, because {destroyer} may have "
                 "destroyed the original and is not undone"
             )
     return "", ""

@@ -19,6 +19,8 @@ DEFAULT_WORKFLOW_LEASE_MS = 30_000
 # A lookup through the enum class is slower than a global, and each event makes about a hundred.
 NOT_STARTED: Final = Phase.NONE
 RUNNING: Final = Phase.RUNNING
+FINISHING: Final = Phase.FINISHING
+SUCCEEDED: Final = Phase.SUCCEEDED
 
 TURNED_PHASES = frozenset({Phase.TURNED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})
 CLOSED_PHASES = frozenset({Phase.SUCCEEDED, Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS})

@@ -44,6 +44,7 @@ UNDO_OPEN: Final = UndoState.OPEN
 UNDO_DEAD: Final = UndoState.DEAD
 UNDONE: Final = UndoState.UNDONE
 UNDO_NOTHING: Final = UndoState.NOTHING
+UNDO_LOSS: Final = UndoState.LOSS
 
 CLOSED_UNDO = frozenset({UndoState.UNDONE, UndoState.NOTHING, UndoState.LOSS})
 
