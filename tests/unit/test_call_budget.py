@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_500,
-    "agent, job S": 1_155,
+    "agent, job H": 2_359,
+    "agent, job S": 1_109,
     "state machine, job H": 1_376,
     "state machine, job S": 1_771,
 }
