@@ -140,10 +140,10 @@ class CallLog:
                 self.children.remember([(offset, event)])
             elif isinstance(event, Resolution):
                 self._steps.resolve(event)
-            elif isinstance(event, Timeout) and event.kind is TimeoutKind.STEP and event.step_id in self._steps:
-                attempts = self._steps[event.step_id].attempts
-                if event.attempt is not None and attempts.get(event.attempt) is STARTED:
-                    attempts[event.attempt] = StepStatus.UNKNOWN
+            elif isinstance(event, Timeout) and event.kind is TimeoutKind.STEP:
+                step = self._steps.get(event.step_id or "")
+                if step is not None and event.attempt is not None and step.attempts.get(event.attempt) is STARTED:
+                    step.attempts[event.attempt] = StepStatus.UNKNOWN
 
     def keep(self, history: Iterable[tuple[int, Fact]], status: StatusView) -> None:
         """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
