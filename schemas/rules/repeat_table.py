@@ -7,11 +7,11 @@ first row of `TABLE` that applies, and has a cell in the caller's column, decide
 |-------------|-------------------------------------------------|-------------------------------------------------|
 | `workflow`  | in this workflow, perhaps before a resume       | `producers.deduplication.repeated_steps`        |
 | `job`       | by an earlier try of this job                   | the same, and `kept_calls` beside it            |
-| `chat`      | by another turn of this chat                    | `integrations.agents.listed_writes.LostWrite`   |
-| `sub_agent` | by another agent of this task                   | `integrations.agents.listed_writes.RunWrite`    |
+| `chat`      | by another turn of this chat                    | `LostWrite` in `integrations.agents.writes`     |
+| `sub_agent` | by another agent of this task                   | `RunWrite` in the same package                  |
 
 The two left columns are carried out by `repeated_steps.build_answer`, and the two right ones by
-`integrations.agents.run.repeated_calls`. A call that they let through as NEW still passes its own workflow's column.
+`integrations.agents.call.repeated_calls`. A call that they let through as NEW still passes its own workflow's column.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from tests.frameworks.driver import Blueprint, Script, load_driver
 from tests.frameworks.private_names import remove
 
 from amends.integrations import NotProtected
-from amends.integrations.agents.mcp_calls.crewai_client import FRAGILE_NAMES
+from amends.integrations.agents.call.mcp.crewai_client import FRAGILE_NAMES
 
 if find_spec("crewai.mcp.session"):  # older releases use the mcp package, and their environment allows no skipped test
 

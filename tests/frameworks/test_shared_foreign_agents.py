@@ -10,7 +10,7 @@ from tests.frameworks.driver import Blueprint, Script
 from tests.frameworks.trips import car, hotel
 
 from amends.integrations import RolledBack, tool_loop
-from amends.integrations.agents.subagents import foreign_agents
+from amends.integrations.agents.tools import foreign_agents
 
 CONTRACTS = [*travel.CONTRACTS, {"tools": {"delegate": {"effect": "none"}}}]
 

@@ -10,7 +10,7 @@ from tests.frameworks import travel
 from tests.frameworks.driver import Blueprint, Script, load_driver, selected_frameworks
 from tests.frameworks.trips import fails_with, flight, hotel
 
-from amends.integrations.agents.ending import REJECTIONS, is_objection
+from amends.integrations.agents.base.ending import REJECTIONS, is_objection
 
 
 def list_cases():

@@ -13,7 +13,7 @@ from tests.frameworks.driver import selected_frameworks
 
 from amends.integrations.agents.begin import arrival
 from amends.integrations.agents.conversation.paused_calls import PausedCalls
-from amends.integrations.agents.listed_writes import OpenWrite
+from amends.integrations.agents.writes.listed_writes import OpenWrite
 from amends.producers.flows import verdict
 from amends.schemas.facts import Resolution, Timeout
 from amends.schemas.rules.repeats import Likeness

@@ -7,7 +7,7 @@ from mcp.types import CallToolRequest, CallToolResult
 
 from amends.integrations import NotProtected
 from amends.integrations.agents import Adapter, ApprovalPending, Protection, ToolCall
-from amends.integrations.agents.mcp_calls import client_hook
+from amends.integrations.agents.call.mcp import client_hook
 from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.gateway import Gateway
 from amends.integrations.mcp_proxy.tool_contracts import ToolContracts

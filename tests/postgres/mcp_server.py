@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 from mcp.types import CallToolRequest, CallToolResult
 
-from amends.integrations.agents.mcp_calls import client_hook
+from amends.integrations.agents.call.mcp import client_hook
 from amends.integrations.mcp_proxy.stdio import StdioRelay
 
 LOCK = Path(__file__).with_suffix(".txt")

@@ -6,7 +6,7 @@ import pytest
 from starlette.testclient import TestClient
 
 from amends.integrations import answering
-from amends.integrations.agents.adapter import Answer
+from amends.integrations.agents.base.adapter import Answer
 from amends.integrations.tool_loop import protect
 from amends.integrations.web import UndoRoutes
 from amends.producers import undo, workflow

@@ -79,7 +79,7 @@ def test_a_failed_turn_that_has_expired_does_not_hide_an_earlier_booking(agency)
 def test_the_older_turns_of_another_user_of_the_same_thread_id_are_not_in_the_way(agency, monkeypatch):
     def act_as(user):
         access = Access(name_user(user), name_user(user))
-        monkeypatch.setattr("amends.integrations.agents.run.context.RunContext.access", access)
+        monkeypatch.setattr("amends.integrations.agents.state.context.RunContext.access", access)
         return UsersThread("ada", access)
 
     thread = act_as("ada")

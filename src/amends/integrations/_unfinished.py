@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
-from amends.integrations.agents.ending import FILTERED, is_objection
+from amends.integrations.agents.base.ending import FILTERED, is_objection
 
 # The finish reasons of OpenAI, Anthropic, Gemini, Bedrock, Mistral, Cohere and Ollama, in lower case.
 _TRUNCATED = frozenset({"length", "model_length", "max_tokens", "max_output_tokens", "model_context_window_exceeded"})

@@ -42,11 +42,11 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
-from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_hint, build_payload
-from amends.integrations.agents.delegation import find_agents
+from amends.integrations.agents.base.adapter import format_output
 from amends.integrations.agents.protection import find_parent, refuse_request
-from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.agents.tools.delegation import find_agents
+from amends.integrations.agents.tools.framework_tools import AgentTools
 from amends.tools.errors import NotApproved
 
 with needs_extra("llama-index"):

@@ -52,13 +52,13 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
-from amends.integrations.agents.adapter import format_output
 from amends.integrations.agents.approvals.interrupts import build_payload
-from amends.integrations.agents.delegation import find_agents, is_from_framework
+from amends.integrations.agents.base.adapter import format_output
 from amends.integrations.agents.protection import find_parent, refuse_request
-from amends.integrations.agents.run.context import list_enclosing
+from amends.integrations.agents.state.context import list_enclosing
 from amends.integrations.agents.subagents.inner_agents import find_inner
-from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.agents.tools.delegation import find_agents, is_from_framework
+from amends.integrations.agents.tools.framework_tools import AgentTools
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError
 

@@ -21,7 +21,7 @@ from amends.compensators.execution.handler_input import Invocation, Job
 from amends.compensators.execution.invocation import invoke, invoke_in_loop
 from amends.compensators.execution.process_pool import HandlerProcess
 from amends.integrations.agents.conversation.decisions import name_tries
-from amends.integrations.agents.run.context import position
+from amends.integrations.agents.state.context import position
 from amends.producers import Receipt, undo
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Effect

@@ -12,7 +12,7 @@ from pydantic_core import to_jsonable_python
 from tests.frameworks.driver import Blueprint, Driver, EarlyEnding, Reply
 
 from amends.integrations.agents import ApprovalPending, Protection
-from amends.integrations.agents.run.context import position
+from amends.integrations.agents.state.context import position
 from amends.integrations.tool_loop import ProtectedTools, ToolResult, protect
 
 

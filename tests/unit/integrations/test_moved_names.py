@@ -11,7 +11,7 @@ from amends.integrations.outgoing import boto
 MOVED_MCP_CLIENT = """
 import sys
 from mcp import ClientSession, client
-from amends.integrations.agents.mcp_calls.client_hook import tool_began
+from amends.integrations.agents.call.mcp.client_hook import tool_began
 
 del sys.modules["mcp.client.session"]
 client.__path__ = []

@@ -6,7 +6,7 @@ import importlib
 import logging
 from typing import Any
 
-from amends.integrations.agents.subagents.frameworks import find_framework
+from amends.integrations.agents.tools.frameworks import find_framework
 from amends.tools.contracts.catalog import Catalog
 
 

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from amends.inspection.check.adapters import find_adapter, protect_with
 from amends.inspection.check.framework_tools import FrameworkTool, find_tools
 from amends.integrations.agents import Adapter, NotProtected, Protection
-from amends.integrations.agents.delegation import find_delegates, is_from_framework
-from amends.integrations.agents.subagents.tools import is_stand_in
-from amends.integrations.agents.toolbox import KnownTool, Route
+from amends.integrations.agents.tools.delegation import find_delegates, is_from_framework
+from amends.integrations.agents.tools.framework_tools import is_stand_in
+from amends.integrations.agents.tools.toolbox import KnownTool, Route
 from amends.schemas.contract import Effect
 from amends.tools.contracts.catalog import Catalog
 

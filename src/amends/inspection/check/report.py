@@ -17,7 +17,7 @@ from amends.inspection.check.protected_agents import (
 )
 from amends.integrations import _interception
 from amends.integrations.agents import Protection
-from amends.integrations.agents.toolbox import Route
+from amends.integrations.agents.tools.toolbox import Route
 from amends.schemas.contract import COMPARE, Effect
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.contracts.patterns import is_pattern

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 
-from amends.integrations.agents.subagents.frameworks import list_loaded
+from amends.integrations.agents.tools.frameworks import list_loaded
 
 _LINES = """\
 import amends

@@ -7,28 +7,24 @@ it ends. Here it finds a failure that no later call has recovered, and fails the
 
 A task is one workflow, and a run is one invocation of the agent. A task that pauses, as for an approval, takes several
 runs, which may be in different processes. A thread is a conversation, and has one task after another. To follow the
-common case, read `conversation.decisions`, `run.start`, `calls`, `run.end` and `ending`.
+common case, read `begin.start`, `call.tool_call` and `end.closing`.
 
-The package has layers. A module imports only from the rows below its own, which `lint-imports` checks.
+The package follows the life of a turn. A part imports only from the rows below its own, which `lint-imports` checks.
 
-| Layer | Its job |
+| Part | Its job |
 |---|---|
-| `subagents.agent_runs`, `subagents.inner_agents` | Connect inner agents to their protections. |
+| `subagents` | Connects inner agents to their protections. |
 | `protection` | Holds what all runs of one agent share. |
-| `run` | Opens the workflow of one run, and pauses or ends it. |
-| `calls` | Makes the tool calls of a run. |
-| `recovery`, `mcp_calls` | Choose retries and alternatives, and record calls through the MCP proxy. |
-| `invocation` | Follows one pass of a tool call through the framework. |
-| `observer` | Follows one step of that pass. |
+| `run` | Is one run, as an adapter and an application see it. |
+| **`begin`** | Chooses the run's task, opens its workflow and deals with the thread's other tasks. |
+| **`call`** | Makes each tool call, records its steps and recovers its failure. |
+| **`end`** | Judges the run, pauses or ends its workflow, and completes the notice. |
+| `state` | Holds what those three share. |
 | `repeats`, `approvals` | Know which calls were already made, and which wait for an operator. |
-| `returned_errors` | Finds out whether a call that returned an error has changed anything. |
-| `journal` | Lists the attempts of a task. |
-| `conversation` | Deals with the thread's other tasks, and with the notes that a run leaves for the next. |
-| `toolbox`, `subagents.foreign_agents` | Decide how each tool is recorded, and warn of agents that are not. |
-| `options`, `subagents.credits` | Validate the options, and decide which calls of a sub-agent count for its parent. |
-| `adapter`, `ending`, `errors` and the rest | Define the shared types and rules. |
-
-Where a lower layer calls a higher one, it declares a protocol, such as `observer.Invocation`.
+| `conversation` | Reads the thread's other tasks, and the notes that a run leaves for the next. |
+| `writes` | Lists the writes that a new call is compared with. |
+| `tools` | Decides how each tool is recorded. |
+| `base`, `errors` | Define the shared types, the options and the rule for success. |
 
 The tool loop and every framework's `protect` are built on three classes in `amends.integrations.agents`:
 
@@ -47,18 +43,18 @@ waits for an operator. Call `Run.check`, raise the framework's interrupt, and gi
 before the call is made again.
 """
 
-from amends.integrations.agents.adapter import Adapter, Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending
 from amends.integrations.agents.approvals.requests import ApprovalRequest
 from amends.integrations.agents.approvals.waiting import wait_for_approvals, wait_for_approvals_async, watch_approvals
+from amends.integrations.agents.base.adapter import Adapter, Answer, ToolCall, Verdict
+from amends.integrations.agents.base.ending import CallRecord, Ending
+from amends.integrations.agents.base.options import Options
+from amends.integrations.agents.call.undo_tool import undo_last_request
 from amends.integrations.agents.conversation.messages import Turn, answering
 from amends.integrations.agents.conversation.notices import NoticeItem
-from amends.integrations.agents.ending import CallRecord, Ending
 from amends.integrations.agents.errors import ApprovalOverdue, EarlierTaskOpen, NotProtected, RolledBack
-from amends.integrations.agents.options import Options
 from amends.integrations.agents.protection import Protection
 from amends.integrations.agents.run import Run
-from amends.integrations.agents.run.undoing import undo_last_request
 
 __all__ = [
     "Adapter",

@@ -26,10 +26,10 @@ from typing import Any, NoReturn, Unpack, cast
 
 from amends.integrations._extras import needs_extra, require_names
 from amends.integrations.agents import NotProtected, Options, Protection, Run
-from amends.integrations.agents.delegation import find_agents
-from amends.integrations.agents.mcp_calls import crewai_client
+from amends.integrations.agents.call.mcp import crewai_client
 from amends.integrations.agents.protection import refuse_request
-from amends.integrations.agents.subagents.tools import AgentTools, delegating_tool
+from amends.integrations.agents.tools.delegation import find_agents
+from amends.integrations.agents.tools.framework_tools import AgentTools, delegating_tool
 
 with needs_extra("crewai"):
     from crewai import Agent, Crew, Process

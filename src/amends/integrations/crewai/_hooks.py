@@ -33,7 +33,7 @@ from crewai.utilities.string_utils import sanitize_tool_name
 from amends.common.annotations import read_signature
 from amends.integrations._in_place import parse_result
 from amends.integrations.agents import Adapter, Answer, NotProtected, Protection, Run, ToolCall, Verdict
-from amends.integrations.agents.subagents.tools import control_tool, delegating_tool, find_origin
+from amends.integrations.agents.tools.framework_tools import control_tool, delegating_tool, find_origin
 from amends.integrations.crewai._endings import Endings
 
 # When a provider gives no id, CrewAI uses a memory address, which a later call can have too.

@@ -33,8 +33,8 @@ from typing import Any
 
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.agents.delegation import find_delegates
 from amends.integrations.agents.protection import Protection
+from amends.integrations.agents.tools.delegation import find_delegates
 from amends.integrations.durable.attempt import Attempt
 from amends.integrations.durable.model import Activity, unrecorded_key
 from amends.integrations.durable.options import Options, read_options

@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import Any, Literal, TypedDict, cast
 
 from amends.integrations._unclassified import Unclassified
-from amends.integrations.agents import options as core
+from amends.integrations.agents.base import options as core
 from amends.producers import Runtime
 from amends.producers.extension import Gate
 from amends.producers.extension.model import Preflight

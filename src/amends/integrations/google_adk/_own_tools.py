@@ -10,7 +10,7 @@ from google.adk.tools.agent_tool import AgentTool
 from google.adk.tools.base_tool import BaseTool
 from google.adk.workflow import START, JoinNode, Workflow
 
-from amends.integrations.agents.subagents.tools import control_tool, delegating_tool
+from amends.integrations.agents.tools.framework_tools import control_tool, delegating_tool
 
 # No contract applies to these tools, which only steer the run.
 _STEERING = frozenset({"transfer_to_agent", "exit_loop", "set_model_response", "finish_task", "adk_handle_model_error"})

@@ -19,7 +19,7 @@ from langgraph.typing import ContextT, InputT, OutputT, StateT
 from amends.integrations._extras import require_names
 from amends.integrations._modes import ASYNC, SYNC, complete
 from amends.integrations.agents import NotProtected, Options, Protection, Run, ToolCall
-from amends.integrations.agents.run.undoing import find_receipt
+from amends.integrations.agents.call.undo_tool import find_receipt
 from amends.integrations.langchain.final_answer import Lookahead
 from amends.integrations.langchain.inner_graphs import AnyGraph, Unwatched, find_inner, watch_inner_graphs
 from amends.integrations.langchain.leaving import AnswerWatcher

@@ -12,9 +12,9 @@ from langgraph.pregel import Pregel
 
 from amends.integrations._patching import patch
 from amends.integrations.agents import Protection
-from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import find_parent
-from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.agents.tools.delegation import find_agents
+from amends.integrations.agents.tools.framework_tools import AgentTools
 from amends.integrations.langchain.nodes import GraphCopier, is_protected
 from amends.integrations.langchain.own_tools import list_sub_agents
 from amends.integrations.langchain.results import LangChainAdapter

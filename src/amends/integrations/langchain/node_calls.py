@@ -16,7 +16,7 @@ from amends.integrations._modes import ASYNC, SYNC, Mode
 from amends.integrations._patching import patch
 from amends.integrations.agents import Run, ToolCall
 from amends.integrations.agents.protection import find_parent
-from amends.integrations.agents.toolbox import Route
+from amends.integrations.agents.tools.toolbox import Route
 from amends.integrations.langchain.results import LangChainAdapter
 from amends.integrations.langchain.tool_hook import HOOKED_CALL, HookedCall, function_of, hooked_tool
 from amends.tools.runner import find_step

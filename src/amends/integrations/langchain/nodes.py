@@ -15,8 +15,8 @@ from langgraph.pregel import Pregel
 
 from amends.integrations._extras import require_names
 from amends.integrations.agents import NotProtected, Protection
-from amends.integrations.agents.delegation import find_agents, find_delegates
-from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.agents.tools.delegation import find_agents, find_delegates
+from amends.integrations.agents.tools.framework_tools import AgentTools
 from amends.integrations.langchain.progress import NodePath
 from amends.integrations.langchain.tool_hook import function_of, hooked_node, is_hooked
 

@@ -12,7 +12,7 @@ from langchain_core.messages import AIMessage, BaseMessage, ToolCall, ToolMessag
 
 from amends.common.wording.notes import OPEN_CALL, UNKNOWN, join_note
 from amends.integrations._modes import Mode
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.tools.errors import LedgerUnavailable
 
 

@@ -13,7 +13,7 @@ from langchain_core.runnables.base import RunnableBindingBase
 from langchain_core.tools import BaseTool
 from langgraph.pregel import Pregel
 
-from amends.integrations.agents.subagents.tools import control_tool, delegating_tool, find_origin, read_closure
+from amends.integrations.agents.tools.framework_tools import control_tool, delegating_tool, find_origin, read_closure
 
 _CONTROL = re.compile(
     r"langchain\.agents\.middleware\.todo:_?a?write_todos"

@@ -11,7 +11,7 @@ from langchain_core.messages import HumanMessage
 from langchain_core.prompt_values import ChatPromptValue
 
 from amends.integrations._patching import patch
-from amends.integrations.agents.run.context import position
+from amends.integrations.agents.state.context import position
 from amends.integrations.langchain.open_calls import insert_answers
 
 NOTE_KEY = "amends_note"

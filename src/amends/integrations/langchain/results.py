@@ -13,7 +13,7 @@ from langgraph.errors import GraphBubbleUp
 from langgraph.types import Command
 
 from amends.integrations.agents import Adapter, Verdict
-from amends.integrations.agents.adapter import format_output
+from amends.integrations.agents.base.adapter import format_output
 from amends.integrations.langchain.progress import find_messages
 from amends.integrations.langchain.releases import is_rejected_resume
 from amends.schemas.contract import Contract

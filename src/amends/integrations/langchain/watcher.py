@@ -11,7 +11,7 @@ from langgraph.callbacks import GraphCallbackHandler, GraphInterruptEvent
 
 from amends.integrations._unfinished import explain_model_error
 from amends.integrations.agents import NotProtected, Run
-from amends.integrations.agents.toolbox import Route
+from amends.integrations.agents.tools.toolbox import Route
 from amends.integrations.langchain.history import TASK_KEY
 from amends.integrations.langchain.node_calls import is_in_tool
 from amends.integrations.langchain.progress import Layout, Node, Progress, find_messages

@@ -27,10 +27,10 @@ from typing import Any, Literal, Protocol
 from amends.compensators.declarative.responses import Exchange, NotSent, Reply, image_of, interpret_exchange
 from amends.compensators.declarative.templating import Unfit, evaluate_or_none, fill_template, resolve_placeholders
 from amends.integrations._unclassified import Unclassified
+from amends.integrations.agents.call.mcp import handshake
+from amends.integrations.agents.call.mcp.handshake import Plan, Report, Status
 from amends.integrations.agents.errors import NotRun
-from amends.integrations.agents.mcp_calls import handshake
-from amends.integrations.agents.mcp_calls.handshake import Plan, Report, Status
-from amends.integrations.agents.toolbox import declares_effects
+from amends.integrations.agents.tools.toolbox import declares_effects
 from amends.integrations.mcp_proxy import messages
 from amends.integrations.mcp_proxy.messages import Message, as_object, meta_of, params_of
 from amends.integrations.mcp_proxy.sql_tool import SqlCall

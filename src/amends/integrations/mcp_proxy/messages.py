@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from amends.compensators.declarative.responses import Exchange, NoReply, NotSent, Reply, mcp_result_json, mcp_text
-from amends.integrations.agents.mcp_calls.handshake import ASK, TICKET
+from amends.integrations.agents.call.mcp.handshake import ASK, TICKET
 from amends.tools.overrides.request_spec import ERROR, OK
 
 Message = dict[str, Any]

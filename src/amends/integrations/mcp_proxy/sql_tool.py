@@ -23,7 +23,7 @@ from functools import cache
 from typing import Any
 
 from amends.compensators.declarative.responses import Exchange, NotSent
-from amends.integrations.agents.mcp_calls.handshake import Plan, Report, Status
+from amends.integrations.agents.call.mcp.handshake import Plan, Report, Status
 from amends.integrations.mcp_proxy.messages import Message
 from amends.integrations.postgres.fitting import count_leases, fit_contract
 from amends.integrations.postgres.statements import append_comment

@@ -12,10 +12,10 @@ from agents import Agent, ComputerTool, FunctionTool, Handoff, RunContextWrapper
 
 from amends.common.annotations import read_signature
 from amends.integrations.agents import NotProtected, Options, Protection
-from amends.integrations.agents.delegation import find_agents
 from amends.integrations.agents.protection import refuse_request
 from amends.integrations.agents.subagents.inner_agents import find_inner
-from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.agents.tools.delegation import find_agents
+from amends.integrations.agents.tools.framework_tools import AgentTools
 from amends.integrations.openai_agents._built_in import guard_built_in, is_local
 from amends.integrations.openai_agents._computer import guard_computer
 from amends.integrations.openai_agents._tools import (

@@ -13,7 +13,7 @@ from agents.models.fake_id import FAKE_RESPONSES_ID
 
 from amends.integrations._unfinished import explain_finish_reason
 from amends.integrations.agents import Run
-from amends.integrations.agents.ending import FILTERED, is_objection
+from amends.integrations.agents.base.ending import FILTERED, is_objection
 from amends.integrations.openai_agents._finish_reasons import join_text
 
 logger = logging.getLogger(__name__)

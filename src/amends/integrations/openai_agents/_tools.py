@@ -27,7 +27,7 @@ from amends.integrations.agents import (
     ToolCall,
     Verdict,
 )
-from amends.integrations.agents.adapter import format_output
+from amends.integrations.agents.base.adapter import format_output
 from amends.integrations.openai_agents._approvals import interrupt, take_answer
 
 _Invoke = Callable[[ToolContext[Any], str], Awaitable[Any]]

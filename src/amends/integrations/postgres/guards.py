@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.agents.run.context import position
+from amends.integrations.agents.state.context import position
 from amends.schemas.contract import GUARDED_UNDO
 from amends.tools.calling.call import NO_OPTIONS
 from amends.tools.calling.transaction_guards import find_running_label, guarded_calls

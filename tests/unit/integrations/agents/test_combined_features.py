@@ -8,7 +8,7 @@ from tests.support.fake_framework import Agent, Ask, FakeAdapter
 
 from amends.integrations import ApprovalPending, EarlierTaskOpen, RolledBack
 from amends.integrations.agents import ToolCall
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.integrations.tool_loop import protect
 from amends.producers import ProducerSettings, look_up
 from amends.schemas.commands import Phase

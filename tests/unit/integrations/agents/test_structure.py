@@ -9,7 +9,7 @@ import pytest
 
 from amends.integrations._patching import list_patches, patch
 from amends.integrations.agents.conversation.notes import read_note
-from amends.integrations.agents.run import states
+from amends.integrations.agents.state import states
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 
 PACKAGE = "amends.integrations.agents"

@@ -16,7 +16,7 @@ from tests.unit.integrations.outgoing.conftest import CLIENTS
 
 from amends.integrations import intercept, resource
 from amends.integrations.agents import RolledBack
-from amends.integrations.agents.ending import in_brackets
+from amends.integrations.agents.base.ending import in_brackets
 from amends.producers import ProducerSettings, workflow
 from amends.testing import Sandbox
 from amends.tools import Rejected

@@ -6,7 +6,6 @@ import threading
 from collections.abc import Collection, Generator, Iterable, Mapping
 from contextlib import suppress
 
-from amends.integrations.agents.adapter import ToolCall
 from amends.integrations.agents.approvals.requests import (
     ApprovalRequest,
     HeldCall,
@@ -18,10 +17,11 @@ from amends.integrations.agents.approvals.requests import (
     judge_request,
     list_steps,
 )
+from amends.integrations.agents.base.adapter import ToolCall
+from amends.integrations.agents.base.options import Settings
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.open_tasks import fail_task
-from amends.integrations.agents.options import Settings
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import (
     NEWEST,

@@ -6,6 +6,7 @@ import logging
 from dataclasses import replace
 from uuid import uuid4
 
+from amends.integrations.agents.base.identity import join_id, task_workflow_id
 from amends.integrations.agents.conversation.decisions import (
     Action,
     Arrival,
@@ -15,11 +16,10 @@ from amends.integrations.agents.conversation.decisions import (
     name_tries,
 )
 from amends.integrations.agents.conversation.messages import join_turn
-from amends.integrations.agents.identity import join_id, task_workflow_id
-from amends.integrations.agents.invocation import ToolInvocation
-from amends.integrations.agents.run.context import RunContext, list_enclosing, position
-from amends.integrations.agents.run.continued_turns import ContinuedTurns
-from amends.integrations.agents.run.undo_gate import UNDO_TOOL, UndoGate
+from amends.integrations.agents.state.context import RunContext, list_enclosing, position
+from amends.integrations.agents.state.continued_turns import ContinuedTurns
+from amends.integrations.agents.state.invocation import ToolInvocation
+from amends.integrations.agents.state.undo_gate import UNDO_TOOL, UndoGate
 from amends.producers import current_run_id, workflow
 from amends.producers.extension import Exclusive, configure, find_handle
 from amends.producers.extension.model import Tracking

@@ -11,7 +11,7 @@ from amends.integrations.agents.conversation.notes import read_notes
 from amends.integrations.agents.conversation.task_state import TaskEvents
 from amends.integrations.agents.conversation.turns import name_pause
 from amends.integrations.agents.errors import build_answered_error
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.schemas.facts import StepEvent
 
 

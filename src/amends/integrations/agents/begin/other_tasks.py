@@ -6,7 +6,7 @@ import logging
 
 from amends.common.wording.notes import join_note
 from amends.integrations.agents.errors import build_busy_error
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.tools.errors import LedgerUnavailable
 
 logger = logging.getLogger(__name__)

@@ -40,7 +40,7 @@ from amends.integrations.agents.begin.arrival import describe_arrival
 from amends.integrations.agents.begin.history import read_history
 from amends.integrations.agents.begin.other_tasks import may_have_earlier_tasks, meet_earlier_tasks, meet_other_tasks
 from amends.integrations.agents.begin.task_choice import choose_task, may_run_ahead, record_user
-from amends.integrations.agents.calls import Calls
+from amends.integrations.agents.call.side_effects import guard_flow
 from amends.integrations.agents.conversation.decisions import Action, Arrival
 from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
 from amends.integrations.agents.conversation.notes import Note
@@ -53,9 +53,9 @@ from amends.integrations.agents.errors import (
     build_bare_report,
     build_busy_error,
 )
-from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.side_effects import guard_flow
-from amends.integrations.agents.run.states import State
+from amends.integrations.agents.state.calls import Calls
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.states import State
 from amends.producers.extension import handle_of, in_own_thread, prepare_runtime
 from amends.schemas.attributes.workflows import BLOCKED
 from amends.schemas.commands import Phase

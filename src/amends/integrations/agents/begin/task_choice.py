@@ -14,7 +14,7 @@ from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.open_tasks import end_stopped_task
 from amends.integrations.agents.conversation.thread_tasks import ThreadTasks
 from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build_answered_error
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.producers import Runtime
 from amends.producers.extension import clock, configure
 from amends.producers.extension.model import build_workflow_story, overloaded

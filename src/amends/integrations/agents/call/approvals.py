@@ -31,12 +31,12 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from amends.common.wording import questions
-from amends.integrations.agents.adapter import Answer, ToolCall
 from amends.integrations.agents.approvals.held_calls import ApprovalPending, HeldCalls
 from amends.integrations.agents.approvals.requests import HeldCall
+from amends.integrations.agents.base.adapter import Answer, ToolCall
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.call_names import omit_marked, omit_secrets
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.tools.errors import AmendsError
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from amends.integrations.agents.adapter import Verdict
-from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.invocation import NO_RESULT, Outcome, ToolInvocation
+from amends.integrations.agents.base.adapter import Verdict
+from amends.integrations.agents.base.ending import CallRecord
+from amends.integrations.agents.state.invocation import NO_RESULT, Outcome, ToolInvocation
 from amends.schemas.attributes.calls import LABEL
 
 

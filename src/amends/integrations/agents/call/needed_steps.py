@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from amends.integrations.agents.conversation.given_up_calls import build_heartbeat
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.needed_calls import list_made, list_needed
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.needed_calls import list_made, list_needed
 from amends.producers.extension import clock
 
 

@@ -14,21 +14,21 @@ from typing import Any
 from uuid import uuid4
 
 from amends.integrations._modes import Mode
-from amends.integrations.agents.adapter import Adapter, ToolCall, Verdict
+from amends.integrations.agents.base.adapter import Adapter, ToolCall, Verdict
+from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.call.failures import give_up, handle_errors, note_failure
+from amends.integrations.agents.call.mcp import client_hook
+from amends.integrations.agents.call.observer import StepInterceptor
+from amends.integrations.agents.call.repeated_calls import answer_failed_repeat
 from amends.integrations.agents.call.results import error_for_control, has_failure, note_error, note_result, read_output
+from amends.integrations.agents.call.side_effects import describe_turn
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.ending import CallRecord
 from amends.integrations.agents.errors import Interrupted, NotRun
-from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation
-from amends.integrations.agents.mcp_calls import client_hook
-from amends.integrations.agents.observer import StepInterceptor
-from amends.integrations.agents.run.context import RunContext, position
-from amends.integrations.agents.run.repeated_calls import answer_failed_repeat
-from amends.integrations.agents.run.side_effects import describe_turn
-from amends.integrations.agents.subagents.foreign_agents import warn_of_loaded_frameworks
-from amends.integrations.agents.toolbox import Route, declares_effects
+from amends.integrations.agents.state.context import RunContext, position
+from amends.integrations.agents.state.invocation import NO_RESULT, ToolInvocation
+from amends.integrations.agents.tools.foreign_agents import warn_of_loaded_frameworks
+from amends.integrations.agents.tools.toolbox import Route, declares_effects
 from amends.producers import RecordedStep, recorder
 from amends.producers.extension import WorkflowHandle, mark_as_run
 from amends.schemas.contract import ALLOW, Contract, Effect

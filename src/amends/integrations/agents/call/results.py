@@ -17,9 +17,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from amends.integrations.agents.adapter import Verdict
+from amends.integrations.agents.base.adapter import Verdict
 from amends.integrations.agents.errors import ErrorText, ErrorWording, Interrupted, NotRun, Refused, ToolError
-from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation
+from amends.integrations.agents.state.invocation import NO_RESULT, ToolInvocation
 from amends.producers.extension import WorkflowHandle
 from amends.schemas.contract import Contract
 from amends.tools.arguments.error_results import Source, find_error, find_text, reported_error

@@ -9,20 +9,20 @@ from typing import Any
 
 from amends.common.wording import questions
 from amends.integrations._modes import Mode
-from amends.integrations.agents.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.approvals.held_calls import ApprovalPending
+from amends.integrations.agents.base.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.call.approvals import check_waiting, hold, is_edited
 from amends.integrations.agents.call.needed_steps import save_needed_calls
 from amends.integrations.agents.call.passes import Invoke, pass_call
-from amends.integrations.agents.call.recovering import answer_replaced, recover
+from amends.integrations.agents.call.recovery.driver import answer_replaced, recover
+from amends.integrations.agents.call.recovery.flow import answer_to_refusal, find_failures
 from amends.integrations.agents.call.results import has_failure, read_output
+from amends.integrations.agents.call.side_effects import await_own_undo
 from amends.integrations.agents.conversation.overdue_undos import may_pass_undo
 from amends.integrations.agents.errors import REPEATED_ID, RepeatedWorkflowId, RolledBack
-from amends.integrations.agents.invocation import NO_RESULT, ToolInvocation
-from amends.integrations.agents.recovery import answer_to_refusal, find_failures
-from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.side_effects import await_own_undo
-from amends.integrations.agents.toolbox import Route
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.invocation import NO_RESULT, ToolInvocation
+from amends.integrations.agents.tools.toolbox import Route
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.errors import AmendsError
 

@@ -6,15 +6,14 @@ import logging
 
 from amends.integrations._interception import ReadRefused
 from amends.integrations.agents.approvals.requests import HeldStep
+from amends.integrations.agents.base.ending import REPEAT, CallRecord
 from amends.integrations.agents.call.failures import note_not_run
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notices import NoticeItem
-from amends.integrations.agents.declarations import called_as, declared_effect
-from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.invocation import ToolInvocation, is_already_done
-from amends.integrations.agents.journal import build_note
+from amends.integrations.agents.repeats.journal import build_note
 from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown, ToolAnswered
-from amends.integrations.agents.subagents.credits import REPEAT
+from amends.integrations.agents.state.invocation import ToolInvocation, is_already_done
+from amends.integrations.agents.tools.declarations import called_as, declared_effect
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call
 from amends.schemas.contract import Effect

@@ -5,11 +5,11 @@ from __future__ import annotations
 import dataclasses
 from typing import Any
 
-from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.base.adapter import ToolCall
 from amends.integrations.agents.conversation.call_ids import CallIds, digest
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.toolbox import KnownTool
+from amends.integrations.agents.tools.toolbox import KnownTool
 from amends.producers.extension import WorkflowHandle
 from amends.tools.arguments.credentials import digest_credentials
 

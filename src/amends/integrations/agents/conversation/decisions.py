@@ -10,8 +10,8 @@ A start reads, decides and acts:
 3. Once the run's task is in the thread's index, `decide_fate` says what to do about each other task. This comes last,
    so that of two tasks that start together, the later one sees the other.
 
-`run.start` and `earlier_tasks` carry the decisions out. `tests/unit/integrations/agents/test_decisions.py` has them as
-tables.
+`begin.task_choice` and `earlier_tasks` carry the decisions out.
+`tests/unit/integrations/agents/conversation/test_decisions.py` has them as tables.
 
 During an outage, a run waits at its start if even its answer decides on other work. That applies to a resume, an edit,
 a run inside another workflow, a later turn without a thread, a message at a LangGraph pause, and an agent with

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from amends.common.wording import notes, questions
-from amends.integrations.agents.toolbox import Toolbox
+from amends.integrations.agents.tools.toolbox import Toolbox
 from amends.producers.extension.model import TURNED_PHASES, decoded_contract, is_rollback_over, read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import REFUSED_LATER, ROLLED_BACK_AT

@@ -31,9 +31,9 @@ from amends.integrations.agents.conversation.models_calls import (
     quote_call,
 )
 from amends.integrations.agents.conversation.task_calls import is_cut_short, read_doubtful_result, read_maker_result
-from amends.integrations.agents.listed_writes import LostWrite, RunWrite
-from amends.integrations.agents.task_writes import TaskWrites
-from amends.integrations.agents.toolbox import Toolbox
+from amends.integrations.agents.tools.toolbox import Toolbox
+from amends.integrations.agents.writes.listed_writes import LostWrite, RunWrite
+from amends.integrations.agents.writes.task_writes import TaskWrites
 from amends.producers.extension.model import decoded_contract
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import ABANDONED, MADE_BY

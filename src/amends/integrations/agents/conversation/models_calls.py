@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from amends.integrations.agents.conversation.differences import name_tool, quote_arguments
 from amends.integrations.agents.conversation.task_calls import is_of_same_call
-from amends.integrations.agents.toolbox import Toolbox
+from amends.integrations.agents.tools.toolbox import Toolbox
 from amends.producers.extension.model import read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.facts import StepEvent

@@ -14,7 +14,7 @@ from fnmatch import fnmatchcase
 from itertools import groupby
 
 from amends.common.wording.notices import DELEGATED, ITEMS
-from amends.integrations.agents.ending import CallRecord
+from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.producers import Story
 from amends.producers.extension.model import decoded_contract, read_label

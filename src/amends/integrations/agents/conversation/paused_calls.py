@@ -20,8 +20,8 @@ import logging
 
 from amends.integrations.agents.conversation.task_calls import read_calls
 from amends.integrations.agents.errors import EarlierTaskOpen
-from amends.integrations.agents.listed_writes import OpenWrite, Progress
-from amends.integrations.agents.task_writes import TaskWrites
+from amends.integrations.agents.writes.listed_writes import OpenWrite, Progress
+from amends.integrations.agents.writes.task_writes import TaskWrites
 from amends.producers.extension.model import Call, Ledger, decoded_contract
 from amends.schemas.commands import WorkflowEcho
 from amends.schemas.contract import COMPARE, HANDLER, Contract

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from amends.integrations.agents.ending import Ending, why_failed
+from amends.integrations.agents.base.ending import Ending, why_failed
 from amends.tools.errors import AmendsError
 
 KEPT_OPEN_REASON = "kept open for the next message"

@@ -3,5 +3,5 @@
 - `causes` finds the exception that ends the run, if there is one, and `pauses` lets the run be resumed.
 - `verdict` decides whether a run that has returned succeeds, fails or stays open. The rules read its `summary`.
 - `notice` completes what the user is told.
-- `parents` gives the calls of an inner agent to the run around it.
+- `parents` gives the calls of an inner agent to the run around it, and `credits` chooses those that count there.
 """

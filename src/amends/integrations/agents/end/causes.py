@@ -5,12 +5,12 @@ from __future__ import annotations
 import logging
 
 from amends.integrations._modes import Mode
-from amends.integrations.agents.adapter import Verdict
 from amends.integrations.agents.approvals.held_calls import Held, build_pending
 from amends.integrations.agents.approvals.requests import HeldCall
+from amends.integrations.agents.base.adapter import Verdict
 from amends.integrations.agents.end.pauses import explain_pause_limit, pause, prepare_resume
 from amends.integrations.agents.errors import ApprovalOverdue, NotProtected
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.tools.errors import NotApproved
 
 logger = logging.getLogger(__name__)

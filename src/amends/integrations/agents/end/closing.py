@@ -45,8 +45,8 @@ from amends.integrations.agents.end.verdict import (
     may_leave_unknown,
 )
 from amends.integrations.agents.errors import REPEATED_ID, EarlierTaskOpen, RolledBack, build_bare_report
-from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.states import State
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.states import State
 from amends.producers import Story, Succeeded, Unconfirmed
 from amends.producers.extension.model import TURNED_PHASES, success_not_written
 from amends.schemas.rules.interrupted_turns import UNCONTINUED

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import re
 
-from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
-from amends.integrations.agents.conversation.notices import Notice
-from amends.integrations.agents.end.verdict import Cause
-from amends.integrations.agents.ending import (
+from amends.integrations.agents.base.ending import (
     Alternatives,
     CallRecord,
     find_all_failed,
@@ -15,10 +12,13 @@ from amends.integrations.agents.ending import (
     find_unexplained,
     find_unrecovered,
 )
+from amends.integrations.agents.conversation.earlier_tasks import EarlierTasks
+from amends.integrations.agents.conversation.notices import Notice
+from amends.integrations.agents.end.verdict import Cause
 from amends.integrations.agents.errors import EarlierTaskOpen
-from amends.integrations.agents.invalid_calls import InvalidCalls
-from amends.integrations.agents.journal import Journal
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.repeats.journal import Journal
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.invalid_calls import InvalidCalls
 from amends.producers import Story, Unconfirmed
 from amends.producers.extension.model import StatusView
 from amends.tools.errors import AlreadyRunning, LedgerUnavailable

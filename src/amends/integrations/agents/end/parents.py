@@ -5,11 +5,11 @@ from __future__ import annotations
 import hashlib
 
 from amends.integrations._modes import Mode
+from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.run.context import InRun, RunContext
-from amends.integrations.agents.run.needed_calls import list_made
-from amends.integrations.agents.subagents.credits import find_credits
+from amends.integrations.agents.end.credits import find_credits
+from amends.integrations.agents.state.context import InRun, RunContext
+from amends.integrations.agents.state.needed_calls import list_made
 from amends.producers import recorder
 from amends.producers.extension import mark_as_run
 from amends.schemas.attributes.contracts import CALLED_AS

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import logging
 
+from amends.integrations.agents.base.ending import why_failed
 from amends.integrations.agents.conversation.decisions import Action
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.turns import name_pause
 from amends.integrations.agents.end.summary import build_ending
-from amends.integrations.agents.ending import why_failed
-from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.states import State
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.states import State
 from amends.producers.extension import why_cannot_pause
 from amends.schemas.rules.unanswered_pauses import PreparedSuccess
 from amends.tools.definition.durations import DefaultDuration, duration_ms

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from amends.integrations.agents.ending import CallRecord, Ending, find_missing, find_unrecovered
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.base.ending import CallRecord, Ending, find_missing, find_unrecovered
+from amends.integrations.agents.state.context import RunContext
 
 
 def build_ending(

@@ -1,4 +1,4 @@
-"""Decides whether a run that has returned succeeds, fails or stays open. `ending` has the default rule."""
+"""Decides whether a run that has returned succeeds, fails or stays open. `base.ending` has the default rule."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from functools import partial
 
 from amends.integrations._modes import Mode
 from amends.integrations.agents.approvals.held_calls import HeldCalls
+from amends.integrations.agents.base.ending import Ending, SuccessRule, find_replaced, is_objection, why_failed
 from amends.integrations.agents.conversation.decisions import Action
 from amends.integrations.agents.conversation.notes import Note
 from amends.integrations.agents.conversation.turns import ask_rule, may_keep_after
 from amends.integrations.agents.end.pauses import explain_pause_limit, save_for_resume
 from amends.integrations.agents.end.summary import build_ending
-from amends.integrations.agents.ending import Ending, SuccessRule, find_replaced, is_objection, why_failed
-from amends.integrations.agents.run.context import RunContext
+from amends.integrations.agents.state.context import RunContext
 from amends.producers.extension.model import TURNED_PHASES, StatusView
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.commands import Phase

@@ -1,4 +1,4 @@
-"""Handles a model that repeats a call of its own task. `task_writes` finds that call.
+"""Handles a model that repeats a call of its own task. `journal` lists its attempts, and `writes` finds that call.
 
 If the model repeats a call of a tool with declared side effects, it gets the recorded result and the tool does not run
 again. For a tool without a contract, only the same tool-call id in the same model response is a repeat, so providers

@@ -8,16 +8,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from amends.integrations.agents.adapter import ToolCall
+from amends.integrations.agents.base.adapter import ToolCall
+from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.conversation.call_ids import digest
 from amends.integrations.agents.conversation.note_writer import save_notes
 from amends.integrations.agents.conversation.notes import Note, SavedCall, read_notes
-from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.journal import Journal
-from amends.integrations.agents.listed_writes import Member, RunWrite
-from amends.integrations.agents.returned_errors import ReturnedErrors
-from amends.integrations.agents.task_writes import TaskWrites
-from amends.integrations.agents.toolbox import KnownTool, Route, declares_effects
+from amends.integrations.agents.repeats.journal import Journal
+from amends.integrations.agents.repeats.returned_errors import ReturnedErrors
+from amends.integrations.agents.tools.toolbox import KnownTool, Route, declares_effects
+from amends.integrations.agents.writes.listed_writes import Member, RunWrite
+from amends.integrations.agents.writes.task_writes import TaskWrites
 from amends.producers.extension import WorkflowHandle
 from amends.producers.extension.model import Call
 from amends.schemas.contract import REFUSE, RESULT, Contract, Effect, Idempotency

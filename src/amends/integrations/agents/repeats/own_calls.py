@@ -18,7 +18,7 @@ from dataclasses import replace
 from typing import Any
 
 from amends.common.wording import questions
-from amends.integrations.agents.listed_writes import NewCall
+from amends.integrations.agents.writes.listed_writes import NewCall
 from amends.producers.extension.model import Call, Effect, Raised, ReadImage
 from amends.schemas import contract as terms
 from amends.schemas.payload.codec import canonical_digest, decode_payload, encode_after_image, is_cut

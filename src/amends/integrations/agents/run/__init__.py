@@ -14,18 +14,18 @@ from typing import Any, Self
 
 from amends.common.wording.questions import MAY_BE_UNDONE
 from amends.integrations._modes import ASYNC, SYNC, complete
-from amends.integrations.agents.adapter import Adapter, ToolCall
 from amends.integrations.agents.approvals.interrupts import parse_answer
+from amends.integrations.agents.base.adapter import Adapter, ToolCall
+from amends.integrations.agents.base.options import Settings
 from amends.integrations.agents.begin.arrival import arrive
 from amends.integrations.agents.call.approvals import needs_approval
 from amends.integrations.agents.call.tool_call import build_reply, make_call
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.options import Settings
-from amends.integrations.agents.run.context import InRun, RunContext
 from amends.integrations.agents.run.lifecycle import RunLifecycle
-from amends.integrations.agents.run.needed_calls import may_be_undone
-from amends.integrations.agents.run.states import Request, State
-from amends.integrations.agents.toolbox import Toolbox
+from amends.integrations.agents.state.context import InRun, RunContext
+from amends.integrations.agents.state.needed_calls import may_be_undone
+from amends.integrations.agents.state.states import Request, State
+from amends.integrations.agents.tools.toolbox import Toolbox
 from amends.producers.extension import WorkflowHandle
 from amends.tools.errors import AmendsError
 

@@ -23,8 +23,8 @@ from typing import Any, Self
 from amends.integrations._modes import ASYNC, SYNC, complete
 from amends.integrations.agents.begin.start import start_run
 from amends.integrations.agents.end.closing import end_run
-from amends.integrations.agents.run.context import InRun, RunContext
 from amends.integrations.agents.run.preparation import RunPreparation
+from amends.integrations.agents.state.context import InRun, RunContext
 from amends.tools.errors import AmendsError
 
 _END: Any = object()

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterable
 from amends.common.wording.notes import join_note
 from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.begin.arrival import adopt
+from amends.integrations.agents.begin.retries import UndoneTask, find_state, find_undone
 from amends.integrations.agents.conversation.decisions import Action, Continuation, read_intent
 from amends.integrations.agents.conversation.differences import Shown
 from amends.integrations.agents.conversation.messages import warn_of_generated_thread
 from amends.integrations.agents.conversation.notes import Note
-from amends.integrations.agents.run.reports import Reports
 from amends.integrations.agents.run.results import RunResults
-from amends.integrations.agents.run.retries import UndoneTask, find_state, find_undone
+from amends.integrations.agents.state.reports import Reports
 from amends.tools.errors import AmendsError
 
 

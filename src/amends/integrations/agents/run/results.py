@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from amends.integrations.agents.approvals.requests import ApprovalRequest, HeldCall
+from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.conversation.notices import NoticeItem, list_items, write_notice
-from amends.integrations.agents.ending import CallRecord
-from amends.integrations.agents.run.context import RunContext
-from amends.integrations.agents.run.states import State
+from amends.integrations.agents.state.context import RunContext
+from amends.integrations.agents.state.states import State
 from amends.producers import Outcome, Story
 
 

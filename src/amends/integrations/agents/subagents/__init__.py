@@ -37,8 +37,5 @@ that a tool builds is found when it runs. An agent of another framework needs it
 decorated tools and intercepted requests are recorded. `protect` warns of one that a tool without effects names. It
 cannot see one that the tool builds, so amends also warns once if the process has imported another framework's agents.
 
-These modules share a topic and not a layer: `agent_runs` and `inner_agents` build on `Protection`, which builds on the
-others. This file must therefore import none of them.
-
 After a resume, a sub-agent's call that is only similar to an earlier one is not questioned.
 """

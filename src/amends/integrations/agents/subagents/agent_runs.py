@@ -6,10 +6,10 @@ from collections.abc import Collection
 from typing import Unpack
 from weakref import WeakSet
 
-from amends.integrations.agents.adapter import Adapter
+from amends.integrations.agents.base.adapter import Adapter
 from amends.integrations.agents.protection import Protection, RunArguments, find_parent
 from amends.integrations.agents.run import Run
-from amends.integrations.agents.run.context import list_enclosing
+from amends.integrations.agents.state.context import list_enclosing
 
 
 class AgentRuns:

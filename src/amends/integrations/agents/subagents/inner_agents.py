@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from amends.integrations.agents.protection import Protection
-from amends.integrations.agents.subagents.tools import AgentTools
+from amends.integrations.agents.tools.framework_tools import AgentTools
 
 
 def find_inner[Agent](
