@@ -28,6 +28,7 @@ class RowFormat[R: Row]:
         self._required = kind.__struct_fields__.index(first_optional)
         optional = fields(kind)[self._required :]
         self._defaults = tuple(each.default for each in optional)
+        self._blanks = [() if isinstance(each, Row) else each for each in self._defaults]
         self._unused_groups = [(each.name, each.default) for each in optional if isinstance(each.default, Row)]
 
     def write(self, record: R) -> list[Any]:
@@ -36,14 +37,11 @@ class RowFormat[R: Row]:
         optional = values[self._required :]
         if optional == self._defaults:
             return row
-        length = self._required
-        for value, default in zip(optional, self._defaults, strict=True):
-            if value == default:
-                row.append(() if isinstance(value, Row) else value)
-            else:
-                row.append(value)
-                length = len(row)
-        return row[:length]
+        length = len(optional)
+        while optional[length - 1] == self._defaults[length - 1]:
+            length -= 1
+        columns = zip(optional[:length], self._defaults, self._blanks, strict=False)
+        return row + [blank if value == default else value for value, default, blank in columns]
 
     def read(self, row: list[Any]) -> R:
         try:
