@@ -24,7 +24,7 @@ from amends.integrations.agents.conversation.task_calls import is_of_same_call, 
 from amends.integrations.agents.repeats.own_calls import check_value, read_written
 from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallLost, EarlierCallUnknown
 from amends.integrations.agents.state.invocation import RESULT_NOT_KEPT, ToolInvocation
-from amends.integrations.agents.tools.declarations import called_as
+from amends.integrations.agents.tools.toolbox import called_as
 from amends.integrations.agents.writes.listed_writes import ListedWrite, LostWrite, Member, NewCall, RunWrite
 from amends.integrations.agents.writes.task_writes import Finding, TaskWrites
 from amends.producers.extension import WorkflowHandle, clock

@@ -13,7 +13,7 @@ from amends.integrations.agents.conversation.notices import NoticeItem
 from amends.integrations.agents.repeats.journal import build_note
 from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallUnknown, ToolAnswered
 from amends.integrations.agents.state.invocation import ToolInvocation, is_already_done
-from amends.integrations.agents.tools.declarations import called_as, declared_effect
+from amends.integrations.agents.tools.toolbox import called_as, declared_effect
 from amends.producers.extension import WorkflowHandle, clock
 from amends.producers.extension.model import Call
 from amends.schemas.contract import Effect

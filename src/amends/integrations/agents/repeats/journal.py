@@ -11,7 +11,7 @@ from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.conversation.notes import CallWithoutStep, Note, read_note
 from amends.integrations.agents.conversation.notices import NoticeItem
 from amends.integrations.agents.errors import ErrorText, ErrorWording, NotRun
-from amends.integrations.agents.tools.declarations import called_as, declared_effect
+from amends.integrations.agents.tools.toolbox import called_as, declared_effect
 from amends.producers.extension.model import qualified_name
 from amends.schemas.attributes.calls import ABANDONED, KEPT, LATE, MADE_BY
 from amends.schemas.attributes.contracts import DECLARED

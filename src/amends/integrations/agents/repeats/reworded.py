@@ -18,7 +18,7 @@ from dataclasses import replace
 
 from amends.common.wording import questions
 from amends.integrations.agents.base.ending import CallRecord
-from amends.integrations.agents.tools.declarations import called_as
+from amends.integrations.agents.tools.toolbox import called_as
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, CallFlow, resolve_flow
 from amends.schemas.contract import ALLOW, Idempotency

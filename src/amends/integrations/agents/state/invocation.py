@@ -16,8 +16,7 @@ from amends.integrations.agents.conversation.call_ids import name_call
 from amends.integrations.agents.conversation.call_names import omit_secrets
 from amends.integrations.agents.repeats.reworded import ToolAnswered
 from amends.integrations.agents.state.calls import Calls
-from amends.integrations.agents.tools.declarations import declared_effect
-from amends.integrations.agents.tools.toolbox import KnownTool, Route, Toolbox
+from amends.integrations.agents.tools.toolbox import KnownTool, Route, Toolbox, declared_effect
 from amends.producers.extension.model import Call
 from amends.schemas.attributes.calls import LABEL
 from amends.schemas.contract import Effect

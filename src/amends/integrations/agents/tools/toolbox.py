@@ -26,10 +26,10 @@ from amends.integrations._unclassified import Unclassified
 from amends.integrations.agents.base.adapter import ToolCall
 from amends.integrations.agents.base.ending import INSTEAD
 from amends.integrations.agents.base.options import Convert, Settings
-from amends.integrations.agents.tools.declarations import declared_effect
 from amends.integrations.agents.tools.delegation import find_delegates, is_from_framework
 from amends.integrations.agents.tools.framework_tools import AgentTools, delegating_tool, is_stand_in
 from amends.schemas.attributes.calls import LABEL
+from amends.schemas.attributes.contracts import CALLED_AS, DECLARED
 from amends.schemas.contract import ALLOW, Contract, Effect
 from amends.tools.calling.copies import copy_arguments
 from amends.tools.contracts.catalog import Catalog, ToolEntry
@@ -351,6 +351,16 @@ class Toolbox:
         for own in sorted(self._ledger_names(name)):
             found.update(self._settings.alternatives.get(own, {}))
         return found
+
+
+def declared_effect(contract: Contract) -> Effect:
+    """Return the effect class that a tool declares, even if it counts as unclassified for lack of an undo."""
+    return Effect(contract.attributes[DECLARED]) if DECLARED in contract.attributes else contract.effect
+
+
+def called_as(contract: Contract) -> str:
+    """Return a tool's name in the run's call records."""
+    return contract.attributes.get(CALLED_AS, contract.tool_name)
 
 
 def declares_effects(contract: Contract) -> bool:

@@ -19,8 +19,7 @@ from amends.integrations.agents.call.observer import note_event
 from amends.integrations.agents.call.unmade_calls import note_not_made
 from amends.integrations.agents.errors import ErrorText, ErrorWording, NotProtected, NotRun, ToolError
 from amends.integrations.agents.state.invocation import ToolInvocation
-from amends.integrations.agents.tools.declarations import declared_effect
-from amends.integrations.agents.tools.toolbox import declares_effects
+from amends.integrations.agents.tools.toolbox import declared_effect, declares_effects
 from amends.integrations.propagation.log_limit import RateLimitedWarnings
 from amends.integrations.propagation.sending import Caller
 from amends.integrations.propagation.settings import load_service_settings
