@@ -215,7 +215,7 @@ def test_replayed_state_equals_the_evicted_state() -> None:
         stretch.take(entry)
     ledger.partition.refolded(stretch)
     again = content(ledger.workflow)
-    assert dataclasses.replace(again[0], folded_to=before[0].folded_to) == before[0]
+    assert dataclasses.replace(again[0], applied_to=before[0].applied_to) == before[0]
     assert again[1] == before[1]
 
 
