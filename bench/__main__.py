@@ -189,10 +189,10 @@ def broker(options: argparse.Namespace, found: Servers) -> Figures:
 
 
 def alone_figures(redis_url: str, registry: str) -> Figures:
-    fold = max(alone.fold() for _ in range(3))
+    applied_per_s = max(alone.apply_events() for _ in range(3))
     claims_ms = [us / 1_000 for us in alone.claims_now(redis_url)]
     return {
-        "fold_facts_s": fold,
+        "fold_facts_s": applied_per_s,
         "claim_p50_ms": percentile(claims_ms, 0.5),
         "claim_p99_ms": percentile(claims_ms, 0.99),
         "registry": registry,

@@ -19,7 +19,7 @@ import uvloop
 
 from amends.producers import workflow
 from amends.producers.execution.default_runtime import default_runtime
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.tools import AmendsError
 from bench.tools import StepRefusedError, step
 from bench.workload.jobs import JOBS, Job, S
@@ -35,8 +35,8 @@ async def run_workflow(job: Job, workflow_id: str, fails: bool, within_s: float 
     loop = asyncio.get_running_loop()
     closed: asyncio.Future[None] = loop.create_future()
 
-    def on_status(echo: WorkflowEcho) -> None:  # runs in the status reader's thread
-        if echo.phase in _CLOSED:
+    def on_status(status: StatusRecord) -> None:  # runs in the status reader's thread
+        if status.phase in _CLOSED:
             loop.call_soon_threadsafe(_settle, closed)
 
     # Reuse the runtime's status reader, because the cost of an extra consumer would be attributed to amends.

@@ -14,7 +14,15 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import Headers
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms
-from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import (
+    LedgerEvent,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.serialization.codec import encode
 
 CONTRACT = encode(Contract("bench.step", Effect.COMPENSABLE, undo=UndoTerms("u", "bench", idempotency=Idempotency.KEY)))
@@ -29,12 +37,12 @@ class Entry:
     headers: Headers = ()
 
 
-def facts_of(name: str) -> list[Fact]:
+def events_of(name: str) -> list[LedgerEvent]:
     """Return the events of one workflow of the standard workload, in ledger order."""
-    facts: list[Fact] = [WorkflowEvent(name, 0, WorkflowStatus.STARTED, agent_id="bench", lease_ms=30_000)]
+    events: list[LedgerEvent] = [WorkflowEvent(name, 0, WorkflowStatus.STARTED, agent_id="bench", lease_ms=30_000)]
     for number in range(4):
         step_id = f"{name}-{number}".ljust(32, "0")
-        facts.append(
+        events.append(
             StepEvent(
                 name,
                 step_id,
@@ -48,7 +56,7 @@ def facts_of(name: str) -> list[Fact]:
             )
         )
         ended = StepStatus.SUCCEEDED if number < 3 else StepStatus.FAILED
-        facts.append(
+        events.append(
             StepEvent(
                 name,
                 step_id,
@@ -60,22 +68,22 @@ def facts_of(name: str) -> list[Fact]:
                 undo_arguments=b'{"id": "r"}',
             )
         )
-    facts.append(WorkflowEvent(name, 0, WorkflowStatus.FAILED))
+    events.append(WorkflowEvent(name, 0, WorkflowStatus.FAILED))
     for number in (2, 1, 0):
         step_id = f"{name}-{number}".ljust(32, "0")
-        facts.append(UndoEvent(name, step_id, 0, 0, UndoStatus.STARTED, "o", lease_ms=30_000))
-        facts.append(UndoEvent(name, step_id, 0, 0, UndoStatus.UNDONE, "o"))
-    return facts
+        events.append(UndoEvent(name, step_id, 0, 0, UndoStatus.STARTED, "o", lease_ms=30_000))
+        events.append(UndoEvent(name, step_id, 0, 0, UndoStatus.UNDONE, "o"))
+    return events
 
 
-def fold(workflows: int = 4_000, in_flight: int = 64) -> float:
+def apply_events(workflows: int = 4_000, in_flight: int = 64) -> float:
     """Return the state machine's throughput on one core, in events per second.
 
     This includes decoding, applying, encoding all output, and building the changelog every 500 events.
     """
     values: list[tuple[bytes, bytes]] = []
     for first in range(0, workflows, in_flight):
-        stories = [facts_of(f"w-{n}") for n in range(first, min(first + in_flight, workflows))]
+        stories = [events_of(f"w-{n}") for n in range(first, min(first + in_flight, workflows))]
         for index in range(len(stories[0])):
             values.extend((s[index].workflow_id.encode(), encode(s[index])) for s in stories)
     entries = [Entry(i, 1_000_000 + i // 20, key, value) for i, (key, value) in enumerate(values)]

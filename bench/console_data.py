@@ -12,8 +12,8 @@ from pathlib import Path
 from amends.kafka.records import Record
 from amends.schemas.contract import Contract, Effect, Idempotency, UndoTerms
 from amends.schemas.facts import (
-    Fact,
     Failure,
+    LedgerEvent,
     StepEvent,
     StepStatus,
     UndoEvent,
@@ -45,7 +45,7 @@ def _mark(copy: int) -> str:
     return f"~{copy:04}"
 
 
-def build_events(number: int, offset: int) -> Iterator[Fact]:
+def build_events(number: int, offset: int) -> Iterator[LedgerEvent]:
     """Yield the events of a workflow with two calls that starts at `offset`."""
     name, agent = workflow_name(number), f"agent-{number % AGENTS}"
     tenant = {"tenant": f"tenant-{number // 7 % TENANTS}"}

@@ -21,7 +21,15 @@ from amends.kafka.produce.publisher import Ack, Publisher
 from amends.kafka.records import Outgoing
 from amends.kafka.settings import KafkaSettings
 from amends.local.supervision.components import ManagedProcesses
-from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import (
+    LedgerEvent,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.serialization.codec import encode
 from bench import recovery
 from bench.environment import bench_environment, measure
@@ -39,7 +47,7 @@ WITHIN_S = 300
 PER_SECOND, TARGET = 20.0, 300.0
 
 
-def begun(workflow_id: str) -> Iterable[Fact]:
+def begun(workflow_id: str) -> Iterable[LedgerEvent]:
     """Yield the events of an open workflow that has made its calls."""
     yield WorkflowEvent(workflow_id, 0, WorkflowStatus.STARTED, agent_id="bench", lease_ms=LEASE_MS)
     contract, tool = step.tool.contract_bytes, step.tool.contract.tool_name
@@ -70,9 +78,9 @@ def begun(workflow_id: str) -> Iterable[Fact]:
         )
 
 
-def write(publisher: Publisher, topic: str, facts: Iterable[Fact]) -> None:
+def write(publisher: Publisher, topic: str, events: Iterable[LedgerEvent]) -> None:
     """Write events and wait until all are acknowledged."""
-    write_records(publisher, (Outgoing(topic, fact.workflow_id.encode(), encode(fact)) for fact in facts))
+    write_records(publisher, (Outgoing(topic, event.workflow_id.encode(), encode(event)) for event in events))
 
 
 def write_records(publisher: Publisher, records: Iterable[Outgoing]) -> None:
@@ -104,18 +112,18 @@ class Drain:
     repeated: int = 0
     _steps: set[tuple[str, str]] = field(default_factory=set)
 
-    def note(self, fact: object, at_ms: int) -> None:
-        if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.FAILED:
-            if fact.workflow_id.startswith(self.prefix):
+    def note(self, event: object, at_ms: int) -> None:
+        if isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.FAILED:
+            if event.workflow_id.startswith(self.prefix):
                 self.failed_ms.append(at_ms)
-        elif isinstance(fact, UndoEvent) and fact.status is UndoStatus.UNDONE:
-            if not fact.workflow_id.startswith(self.prefix):
+        elif isinstance(event, UndoEvent) and event.status is UndoStatus.UNDONE:
+            if not event.workflow_id.startswith(self.prefix):
                 return
-            if (fact.workflow_id, fact.step_id) in self._steps:
+            if (event.workflow_id, event.step_id) in self._steps:
                 self.repeated += 1
                 return
-            self._steps.add((fact.workflow_id, fact.step_id))
-            count = self.undone[fact.workflow_id] = self.undone.get(fact.workflow_id, 0) + 1
+            self._steps.add((event.workflow_id, event.step_id))
+            count = self.undone[event.workflow_id] = self.undone.get(event.workflow_id, 0) + 1
             if count == STEPS:
                 self.undone_ms.append(at_ms)
 
@@ -126,8 +134,8 @@ def drained(
     """Follow the ledger until every workflow whose id has the prefix is undone."""
     found = Drain(prefix)
     until = time.monotonic() + within_s
-    for fact, at_ms in recovery.follow(settings, since):
-        found.note(fact, at_ms)
+    for event, at_ms in recovery.follow(settings, since):
+        found.note(event, at_ms)
         if len(found.undone_ms) == workflows:
             return found
         if time.monotonic() > until:

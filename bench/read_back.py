@@ -67,12 +67,12 @@ def _reading(settings: KafkaSettings, mode: str) -> Iterator[ReadBack]:
     if mode == "none":
         yield lambda partition, offset: None
         return
-    with LedgerFollower(settings, settings.topics.ledger, seek_facts=SEEKS_COST[mode]) as follower:
+    with LedgerFollower(settings, settings.topics.ledger, seek_events=SEEKS_COST[mode]) as follower:
         yield lambda partition, offset: follower.read_sync(partition, b"own", max(0, offset - BEHIND), offset)
 
 
 @contextlib.contextmanager
-def _other_facts(settings: KafkaSettings, rate: int) -> Iterator[None]:
+def _other_events(settings: KafkaSettings, rate: int) -> Iterator[None]:
     """Write other workflows' events from a background thread."""
     stop = threading.Event()
 
@@ -136,7 +136,7 @@ def main(arguments: list[str]) -> int:
         create_topics(settings)
         print(f"{server.kind}; {options.lanes} lanes, {options.facts} other events per second")
         print("  rate |    mode | reads /s |      p50 /     p90 /     p99 ms | lanes' CPU | broker's CPU (cores)")
-        with _other_facts(settings, options.facts):
+        with _other_events(settings, options.facts):
             for rate, mode in itertools.product(options.rates, options.modes):
                 print(_measured(settings, psutil.Process(server.pid), options, rate, mode), flush=True)
     finally:

@@ -34,12 +34,12 @@ class Window:
     """The number of undos inside the window, for any workflow."""
     stories: dict[str, RollbackTiming] = field(default_factory=dict)
 
-    def note(self, fact: object, at_ms: int, *, inside: bool) -> None:
-        if inside and isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.FAILED:
-            self.stories[fact.workflow_id] = RollbackTiming(at_ms)
-        elif isinstance(fact, UndoEvent) and fact.status is UndoStatus.UNDONE:
+    def note(self, event: object, at_ms: int, *, inside: bool) -> None:
+        if inside and isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.FAILED:
+            self.stories[event.workflow_id] = RollbackTiming(at_ms)
+        elif isinstance(event, UndoEvent) and event.status is UndoStatus.UNDONE:
             self.undone += inside
-            story = self.stories.get(fact.workflow_id)
+            story = self.stories.get(event.workflow_id)
             if story is not None:
                 story.undone += 1
                 story.undone_at_ms = max(story.undone_at_ms, at_ms)

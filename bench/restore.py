@@ -44,10 +44,10 @@ TARGET_MB = 800
 
 def changelog_of(workflows: int, topic: str, partitions: int) -> Iterator[Outgoing]:
     """Yield changelog records for `workflows` open workflows, by copying the state of one under different ids."""
-    model, fold = NAME.format(0).encode(), Partition(0, PartitionConfig())
-    for offset, fact in enumerate(begun(model.decode())):
-        fold.apply_record(Entry(offset, time.time_ns() // 1_000_000, model, encode(fact)))
-    kept = [(key, value) for key, value in fold.changes() if value is not None]
+    model, state_machine = NAME.format(0).encode(), Partition(0, PartitionConfig())
+    for offset, event in enumerate(begun(model.decode())):
+        state_machine.apply_record(Entry(offset, time.time_ns() // 1_000_000, model, encode(event)))
+    kept = [(key, value) for key, value in state_machine.changes() if value is not None]
     for key, value in kept:
         if key.startswith(changelog.CONTRACT_PREFIX):
             yield from (Outgoing(topic, key, value, partition) for partition in range(partitions))
@@ -115,7 +115,7 @@ def run(options: argparse.Namespace) -> Figures:
         write_records(stand.publisher, changelog_of(workflows, topics.changelog(), options.partitions))
         full = restarted(stand, here.settings, options.times)
         write(stand.publisher, topics.ledger, [WorkflowEvent(last, 0, WorkflowStatus.FAILED)])
-        stand.echoed_ms({last}, Phase.TURNED)
+        stand.published_ms({last}, Phase.TURNED)
     return {"steps": workflows * STEPS, "records": workflows * (STEPS + 1), "empty": empty, "full": full}
 
 

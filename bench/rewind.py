@@ -31,7 +31,7 @@ from amends.local.supervision.child_process import free_port
 from amends.schemas._record import replace
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
 from amends.schemas.attributes.workflows import RELEASE
-from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import LedgerEvent, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.data_flow import RULES, id_digest
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import FAUST, TRANSACTIONS
@@ -84,7 +84,7 @@ def _await[T](look: Callable[[], T | None], failure: str) -> T:
     return found
 
 
-def _succeeded(workflow_id: str, release: str, resource: str, **start: Any) -> Iterator[Fact]:
+def _succeeded(workflow_id: str, release: str, resource: str, **start: Any) -> Iterator[LedgerEvent]:
     """Yield the events of a successful workflow whose calls declare `resource`."""
     started, *steps = drain.begun(workflow_id)
     yield replace(started, attributes={RELEASE: release, **start.pop("attributes", {})}, **start)
@@ -109,7 +109,7 @@ def _write_families(publisher: Publisher, topic: str, numbers: Sequence[int]) ->
     starts = write(WorkflowEvent(parent, 0, WorkflowStatus.STARTED, "bench", **label) for parent in parents)
     pairs = list(zip(parents, children, strict=True))
     announced = write(WorkflowEvent(p, 0, WorkflowStatus.CHILD_STARTED, child_workflow_id=c) for p, c in pairs)
-    events: list[Fact] = []
+    events: list[LedgerEvent] = []
     for (parent, child), start, announcement in zip(pairs, starts, announced, strict=True):
         link = {"parent_workflow_id": parent, "parent_workflow_offset": start.offset}
         link |= {"child_started_at_ms": announcement.appended_at_ms}

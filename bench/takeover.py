@@ -26,7 +26,7 @@ from amends.kafka.produce.publisher import Ack, Publisher
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import partition_for
 from amends.schemas.serialization.codec import decode_as, encode
@@ -48,7 +48,7 @@ class FailoverRig:
     settings: KafkaSettings
     parts: ManagedProcesses
     publisher: Publisher
-    echo: PartitionConsumer
+    status: PartitionConsumer
     running: dict[str, ManagedProcess] = field(default_factory=dict)
     _asked: Iterator[int] = field(default_factory=lambda: itertools.count(1))
 
@@ -64,22 +64,24 @@ class FailoverRig:
         """Start a workflow on each partition, and return the broker time at which the last one was answered."""
         waiting = dict(self._one_a_partition())
         for workflow_id in waiting.values():
-            fact = WorkflowEvent(workflow_id, 0, WorkflowStatus.STARTED, agent_id="bench", lease_ms=LEASE_MS)
-            ack = self.publisher.publish_sync(self.settings.topics.ledger, key=workflow_id.encode(), value=encode(fact))
+            event = WorkflowEvent(workflow_id, 0, WorkflowStatus.STARTED, agent_id="bench", lease_ms=LEASE_MS)
+            ack = self.publisher.publish_sync(
+                self.settings.topics.ledger, key=workflow_id.encode(), value=encode(event)
+            )
             assert isinstance(ack, Ack)
-        return self.echoed_ms(set(waiting.values()), Phase.RUNNING)
+        return self.published_ms(set(waiting.values()), Phase.RUNNING)
 
-    def echoed_ms(self, workflow_ids: set[str], phase: Phase) -> int:
+    def published_ms(self, workflow_ids: set[str], phase: Phase) -> int:
         """Wait until all the workflows are reported in `phase`, and return the broker time of the last report."""
         left, last_ms = set(workflow_ids), 0
         until = time.monotonic() + WITHIN_S
         while left:
             if time.monotonic() > until:
                 raise SystemExit(f"{len(left)} partitions were not processed within {WITHIN_S:.0f} s")
-            for record in self.echo.poll_batch(100).records:
-                echo = None if record.value is None else decode_as(WorkflowEcho, record.value)
-                if echo is not None and echo.workflow_id in left and echo.phase is phase:
-                    left.discard(echo.workflow_id)
+            for record in self.status.poll_batch(100).records:
+                status = None if record.value is None else decode_as(StatusRecord, record.value)
+                if status is not None and status.workflow_id in left and status.phase is phase:
+                    left.discard(status.workflow_id)
                     last_ms = max(last_ms, record.appended_at_ms)
         return last_ms
 
@@ -154,10 +156,10 @@ def open_failover_rig(here: BenchEnvironment) -> Iterator[FailoverRig]:
     """Provide the clients for a benchmark. No processor is started yet."""
     with (
         Publisher(here.settings, deadline_ms=60_000) as publisher,
-        PartitionConsumer(here.settings, fetch_wait_ms=20) as echo,
+        PartitionConsumer(here.settings, fetch_wait_ms=20) as status,
     ):
-        echo.add({TopicPartition(here.settings.topics.workflows, p): HEAD for p in range(here.settings.partitions)})
-        yield FailoverRig(here.settings, here.parts, publisher, echo)
+        status.add({TopicPartition(here.settings.topics.workflows, p): HEAD for p in range(here.settings.partitions)})
+        yield FailoverRig(here.settings, here.parts, publisher, status)
 
 
 def run(options: argparse.Namespace) -> Figures:

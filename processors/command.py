@@ -23,7 +23,7 @@ app = typer.Typer(add_completion=False)
 
 @app.callback(invoke_without_command=True)
 def processor(
-    refold: Annotated[
+    rebuild: Annotated[
         bool, typer.Option("--refold", help="Discard the saved state and rebuild it from the ledger.")
     ] = False,
     accept_loss: Annotated[
@@ -62,7 +62,7 @@ def processor(
         typer.echo(f"amends processor: {escape_lines(wrong, '  ')}", err=True)
         raise typer.Exit(EXIT_SETTINGS) from wrong
     try:
-        run(kafka, settings, refold=refold, accept_loss=accept_loss)
+        run(kafka, settings, rebuild=rebuild, accept_loss=accept_loss)
     except EngineError as error:
         typer.echo(f"amends processor: {escape_lines(error, '  ')}", err=True)
         raise typer.Exit(error.exit_code) from error

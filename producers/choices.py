@@ -65,7 +65,7 @@ def _find_job(name: str) -> Scope | None:
     if not (isinstance(name, str) and name.isprintable() and 0 < len(name) <= NAME_CHARACTERS_MAX):
         raise ValueError(f"a choice's name must be one line of 1 to {NAME_CHARACTERS_MAX} characters: {name!r:.100}")
     runner = current_runner("once()", of_workflow=True)
-    if not isinstance(runner, ScopeRunner) or not runner.scope.terms.retry_within_ms:
+    if not isinstance(runner, ScopeRunner) or not runner.scope.config.retry_within_ms:
         return None
     runner.scope.require_open()
     return runner.scope
@@ -103,6 +103,6 @@ def _record[R](scope: Scope, name: str, choose: Callable[..., Any], value: R) ->
             f"{type(value).__name__}. For an async function, use once_async"
         )
     assert scope.latest_status is not None  # a job waits for its status on entry
-    beat = heartbeat(scope.terms, scope.latest_status, scope.opening.instance, clock.wall_ms())
+    beat = heartbeat(scope.config, scope.latest_status, scope.opening.instance, clock.wall_ms())
     scope.events.queue(replace(beat, attributes={CHOICE: name, CHOSEN: payload}))
     return value

@@ -103,7 +103,7 @@ class WorkflowGate:
         if gate is None and parent is None:
             return None
         installed = cls(gate, scope, runtime, parent)
-        scope.terms = replace(scope.terms, gate=installed)
+        scope.config = replace(scope.config, gate=installed)
         return installed
 
     @property
@@ -114,7 +114,7 @@ class WorkflowGate:
     def rejection(self) -> GateRejected | None:
         """Return a new error if this workflow, or one around it, has been rejected."""
         if self._failures:
-            error = rejection_error(self._scope.terms.workflow_id, self._failures)
+            error = rejection_error(self._scope.config.workflow_id, self._failures)
             if self._has_run_undeclared:
                 error.what_to_do = "Only activities without a contract have run; check what they changed."
             return error
@@ -149,16 +149,16 @@ class WorkflowGate:
         if (rejection := self.rejection()) is not None:
             raise rejection
         if not self.is_open and (call is None or _may_have_effect(call)):
-            terms = self._scope.terms
+            config = self._scope.config
             status: StatusView | None = yield AwaitStatus(is_required=True)  # raises if the workflow is another agent's
             if status is None:
-                raise error_messages.no_processor(terms.workflow_id, terms.standing_within_ms)
+                raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
             if status.phase is Phase.RUNNING:  # in any other phase, `flow` makes no new call
                 yield from self._wait(call)
             if (rejection := self.rejection()) is not None:
                 raise rejection
             if self._scope.is_left or (status.phase is Phase.RUNNING and not self.is_open):
-                raise error_messages.left(terms.workflow_id, self._scope.latest_status)
+                raise error_messages.left(config.workflow_id, self._scope.latest_status)
 
     def await_preliminary_pass(self) -> Generator[Effect, Any]:
         """Run the gate before the workflow's first undeclared activity. Its first call still runs the gate itself."""
@@ -211,10 +211,10 @@ class WorkflowGate:
 
     def _run(self, gate: Gate, call: Call | None) -> None:
         active_runner.set(_ReadOnly())
-        terms = self._scope.terms
+        config = self._scope.config
         status = self._scope.latest_status
         parent_id = "" if status is None else status.parent_id or ""
-        request = GateRequest(terms.workflow_id, parent_id, terms.tenant, call, self._runtime, self._is_preliminary)
+        request = GateRequest(config.workflow_id, parent_id, config.tenant, call, self._runtime, self._is_preliminary)
         try:
             failures = dict(gate.evaluate(request))
         except BaseException as error:  # the waiting calls need a decision
@@ -227,17 +227,17 @@ class WorkflowGate:
         if scope.opening.observe:
             if failures:
                 text = describe_failures(failures)
-                logger.warning("workflow %r would be rejected in enforce mode: %s", scope.terms.workflow_id, text)
+                logger.warning("workflow %r would be rejected in enforce mode: %s", scope.config.workflow_id, text)
             return
         with self._lock:
             if self._failures is None and not scope.is_left:
                 if failures and (status := scope.latest_status) is not None:
                     asked = WorkflowStatus.ROLLBACK_REQUESTED
                     reason = redacted(describe_failures(failures), ())
-                    terms = scope.terms
+                    config = scope.config
                     now_ms = clock.wall_ms()
                     scope.events.queue(
-                        workflow_event(terms, status, asked, now_ms, instance=terms.instance, reason=reason)
+                        workflow_event(config, status, asked, now_ms, instance=config.instance, reason=reason)
                     )
                 self._failures = failures
         self._changed.announce()
@@ -278,7 +278,7 @@ def _may_have_effect(call: Call) -> bool:
 
 def find_gate(scope: Scope) -> WorkflowGate | None:
     """Return a scope's gate, if it has one."""
-    gate = scope.terms.gate
+    gate = scope.config.gate
     return gate if isinstance(gate, WorkflowGate) else None
 
 

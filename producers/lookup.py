@@ -9,7 +9,7 @@ from amends.producers.execution.runtime import Runtime
 from amends.producers.execution.session import check_id, recording_runtime
 from amends.producers.model.ledger import ChecksOffsets, Ledger
 from amends.producers.model.rollback_report import WorkflowReport, build_workflow_report, is_rollback_over
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.tools.definition.durations import Duration, duration_ms
 from amends.tools.errors import wrong_ledger
 
@@ -50,16 +50,16 @@ async def look_up_async(
     return await asyncio.to_thread(look_up, id, within=within, runtime=runtime)
 
 
-def _after_rollback(ledger: Ledger, id: str, within_ms: int) -> WorkflowEcho | None:
+def _after_rollback(ledger: Ledger, id: str, within_ms: int) -> StatusRecord | None:
     """Return the latest status, once any rollback has finished or `within_ms` has passed."""
-    seen: list[WorkflowEcho] = []
+    seen: list[StatusRecord] = []
     changed = SharedCondition()
 
-    def observe(status: WorkflowEcho) -> None:
+    def observe(status: StatusRecord) -> None:
         seen.append(status)
         changed.announce()
 
-    def latest() -> WorkflowEcho:
+    def latest() -> StatusRecord:
         return max(reversed(seen), key=lambda status: status.folded_to)
 
     unfollow = ledger.follow(id, observe)

@@ -168,9 +168,9 @@ class RecordedStep:
             contract = self._call.contract
             contract_bytes = self._call.contract_bytes
             try:
-                if scope.terms.sources.speak_of(contract.tool_name):
+                if scope.config.sources.speak_of(contract.tool_name):
                     given = contract if self._declared else None
-                    contract, contract_bytes = scope.terms.sources.of_step(contract.tool_name, given)
+                    contract, contract_bytes = scope.config.sources.of_step(contract.tool_name, given)
             except ContractError:
                 if not isinstance(runner, ObservingRunner):
                     raise

@@ -43,13 +43,13 @@ def _refer_to(scope: Scope, step: RunningStep | None) -> ParentReference:
     if status is None or step is None or not _has_effects(scope, step):
         return scope.run(gated_reference_flow(scope))
     scope.events.note_reference()
-    reference = build_reference(scope.terms, status, (), scope.events.deletion or scope.events.deletion_before)
+    reference = build_reference(scope.config, status, (), scope.events.deletion or scope.events.deletion_before)
     return replace(reference, step_id=step.step_id)
 
 
 def _has_effects(scope: Scope, step: RunningStep) -> bool:
     """Return whether a step of this scope can be undone alone. The intercepted writes of any other tool would stay."""
-    if step.workflow_id != scope.terms.workflow_id:
+    if step.workflow_id != scope.config.workflow_id:
         return False
     started = scope.heartbeats.running_steps().get(step.attempt)  # None after its timeout
     return started is None or started.side_effect_classification is not Effect.NONE

@@ -20,14 +20,23 @@ from dataclasses import dataclass, field
 from amends.producers.execution import clock
 from amends.producers.execution.runtime import Runtime
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.model.ledger import History, Listener, OnWritten
 from amends.producers.settings import ProducerSettings
 from amends.producers.standalone import use
 from amends.schemas.attributes.calls import FENCE, RESOLVE
 from amends.schemas.attributes.workflows import ON_EXISTING, PAUSED, RULES, SCOPE
-from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
-from amends.schemas.facts import Decision, Fact, Party, Resolution, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import EndedEpoch, Phase, StatusRecord
+from amends.schemas.facts import (
+    Decision,
+    LedgerEvent,
+    Party,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.rules import approvals
 from amends.schemas.rules.approvals import Approval
 from amends.schemas.rules.jobs import RETRY
@@ -75,29 +84,29 @@ class MemoryLedger:
     def __init__(self) -> None:
         self.fault: Fault | None = None
         self.answering = True
-        self._facts: list[Fact] = []
+        self._events: list[LedgerEvent] = []
         self._workflows: dict[str, _Workflow] = {}
-        self._statuses: dict[str, WorkflowEcho] = {}
+        self._statuses: dict[str, StatusRecord] = {}
         self._listeners: dict[str, list[Listener]] = defaultdict(list)
         self._lock = threading.RLock()
 
     # --- Ledger -----------------------------------------------------------------------------------------------------
 
-    def write(self, fact: StepEvent | WorkflowEvent) -> Write:
+    def write(self, event: StepEvent | WorkflowEvent) -> Write:
         """Append an event, subject to `fault`, and return the result of the write."""
-        fault = self.fault(fact) if self.fault is not None else None
+        fault = self.fault(event) if self.fault is not None else None
         if isinstance(fault, Unwritten):
             return fault
-        written = self._append(fact)
+        written = self._append(event)
         return fault if fault is not None else written
 
-    async def write_async(self, fact: StepEvent | WorkflowEvent) -> Write:
+    async def write_async(self, event: StepEvent | WorkflowEvent) -> Write:
         """Async version of `write`."""
-        return self.write(fact)
+        return self.write(event)
 
-    def send(self, fact: StepEvent | WorkflowEvent, on_written: OnWritten) -> None:
+    def send(self, event: StepEvent | WorkflowEvent, on_written: OnWritten) -> None:
         """Append an event and pass the result of the write to `on_written`."""
-        on_written(self.write(fact))
+        on_written(self.write(event))
 
     def follow(self, workflow_id: str, listener: Listener) -> Callable[[], None]:
         """Subscribe `listener` to a workflow's status records, and return a function that unsubscribes it."""
@@ -113,16 +122,16 @@ class MemoryLedger:
         """Return a workflow's events in an inclusive offset range, with their offsets."""
         if self.fault is not None and self.fault(WorkflowEvent(workflow_id, 0, WorkflowStatus.HEARTBEAT)) is not None:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its history cannot be read from the ledger.")
-        found = enumerate(self.all_facts())
+        found = enumerate(self.all_events())
         return tuple((o, f) for o, f in found if f.workflow_id == workflow_id and from_offset <= o <= to_offset)
 
-    def last_status(self, workflow_id: str) -> WorkflowEcho | None:
+    def last_status(self, workflow_id: str) -> StatusRecord | None:
         """Return the newest status record of a workflow id, or None if there is none."""
         if self.fault is not None and self.fault(WorkflowEvent(workflow_id, 0, WorkflowStatus.HEARTBEAT)) is not None:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read from the ledger.")
         return self._statuses.get(workflow_id)
 
-    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
+    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[StatusRecord]:
         """Return the newest status record of each workflow id that starts with `prefix`."""
         return [status for id in list(self._statuses) if id.startswith(prefix) and (status := self.last_status(id))]
 
@@ -136,25 +145,25 @@ class MemoryLedger:
 
     # --- for tests --------------------------------------------------------------------------------------------------
 
-    def all_facts(self) -> list[Fact]:
+    def all_events(self) -> list[LedgerEvent]:
         """Return every event, in ledger order."""
         with self._lock:
-            return list(self._facts)
+            return list(self._events)
 
-    def facts(self, workflow_id: str) -> list[Fact]:
+    def events(self, workflow_id: str) -> list[LedgerEvent]:
         """Return the events of one workflow, in ledger order."""
-        return [fact for fact in self.all_facts() if fact.workflow_id == workflow_id]
+        return [event for event in self.all_events() if event.workflow_id == workflow_id]
 
     def steps(self, workflow_id: str) -> list[StepEvent]:
         """Return the step events of one workflow, in ledger order."""
-        return [fact for fact in self.facts(workflow_id) if isinstance(fact, StepEvent)]
+        return [event for event in self.events(workflow_id) if isinstance(event, StepEvent)]
 
     def statuses(self, workflow_id: str) -> list[str]:
         """Return a workflow's events as short strings, such as `workflow STARTED` or `payments.charge SUCCEEDED`."""
         return [
-            f"{fact.tool_name if isinstance(fact, StepEvent) else 'workflow'} {fact.status}"
-            for fact in self.facts(workflow_id)
-            if isinstance(fact, StepEvent | WorkflowEvent)
+            f"{event.tool_name if isinstance(event, StepEvent) else 'workflow'} {event.status}"
+            for event in self.events(workflow_id)
+            if isinstance(event, StepEvent | WorkflowEvent)
         ]
 
     def phase(self, workflow_id: str) -> Phase:
@@ -177,14 +186,14 @@ class MemoryLedger:
         """Reject every call of the workflow that is waiting for approval, or that was approved but not yet made."""
         self._decide(workflow_id, Decision.REJECT, by, reason, None)
 
-    def echo(self, echo: WorkflowEcho) -> None:
+    def publish_status(self, status: StatusRecord) -> None:
         """Deliver a status record unchanged, for example a stale one, one of another run or one from a zombie."""
         with self._lock:
-            before = self._statuses.get(echo.workflow_id)
-            if before is None or before.folded_to <= echo.folded_to:
-                self._statuses[echo.workflow_id] = echo
-        for listener in tuple(self._listeners[echo.workflow_id]):
-            listener(echo)
+            before = self._statuses.get(status.workflow_id)
+            if before is None or before.folded_to <= status.folded_to:
+                self._statuses[status.workflow_id] = status
+        for listener in tuple(self._listeners[status.workflow_id]):
+            listener(status)
 
     def down(self, reason: str = "the ledger is down") -> None:
         """Make every write fail until `up` is called."""
@@ -200,53 +209,53 @@ class MemoryLedger:
 
     # --- simulated processor ----------------------------------------------------------------------------------------
 
-    def _append(self, fact: StepEvent | WorkflowEvent) -> Acknowledged:
-        record = decode(encode(fact))
+    def _append(self, event: StepEvent | WorkflowEvent) -> Acknowledged:
+        record = decode(encode(event))
         assert isinstance(record, StepEvent | WorkflowEvent)
         with self._lock:
-            offset = len(self._facts)
-            self._facts.append(record)
+            offset = len(self._events)
+            self._events.append(record)
             if self._apply(record, offset) and self.answering:
                 self._publish_status(record.workflow_id)
         return Acknowledged(offset, clock.wall_ms())
 
-    def _apply(self, fact: StepEvent | WorkflowEvent, offset: int) -> bool:
-        state = self._workflows.get(fact.workflow_id)
-        if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.STARTED:
-            is_retry = fact.attributes.get(ON_EXISTING) == RETRY  # there is no undo to wait for
-            if state is None or (is_retry and state.phase in TURNED_PHASES):
-                scope = fact.attributes.get(SCOPE, "")
-                state = _Workflow(offset, fact.parent_workflow_id or "", fact.parent_workflow_offset, scope)
-                self._workflows[fact.workflow_id] = state
+    def _apply(self, event: StepEvent | WorkflowEvent, offset: int) -> bool:
+        state = self._workflows.get(event.workflow_id)
+        if isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.STARTED:
+            is_retry = event.attributes.get(ON_EXISTING) == RETRY  # there is no undo to wait for
+            if state is None or (is_retry and state.phase in ROLLBACK_PHASES):
+                scope = event.attributes.get(SCOPE, "")
+                state = _Workflow(offset, event.parent_workflow_id or "", event.parent_workflow_offset, scope)
+                self._workflows[event.workflow_id] = state
             state.asked_offset = offset
             return True
-        if state is None or fact.workflow_offset != state.offset:
+        if state is None or event.workflow_offset != state.offset:
             return False
-        fenced = isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED and FENCE in fact.attributes
-        if fact.epoch != state.epoch:
-            is_late = isinstance(fact, StepEvent) and state.phase in TURNED_PHASES
-            return fenced or is_late or fact.status is WorkflowStatus.ROLLBACK_REQUESTED or RESOLVE in fact.attributes
-        if isinstance(fact, StepEvent):
-            if fact.approval is not None or fact.step_id in state.approvals:
-                self._approval(state, fact, offset)
-            if fact.status is StepStatus.REQUESTED:
+        fenced = isinstance(event, StepEvent) and event.status is StepStatus.STARTED and FENCE in event.attributes
+        if event.epoch != state.epoch:
+            is_late = isinstance(event, StepEvent) and state.phase in ROLLBACK_PHASES
+            return fenced or is_late or event.status is WorkflowStatus.ROLLBACK_REQUESTED or RESOLVE in event.attributes
+        if isinstance(event, StepEvent):
+            if event.approval is not None or event.step_id in state.approvals:
+                self._approval(state, event, offset)
+            if event.status is StepStatus.REQUESTED:
                 return True
-            if fact.status is not StepStatus.HEARTBEAT:
-                state.attempts[fact.attempt] = fact.status
-        elif fact.status is WorkflowStatus.HEARTBEAT and not _ANSWERED.isdisjoint(fact.attributes):
+            if event.status is not StepStatus.HEARTBEAT:
+                state.attempts[event.attempt] = event.status
+        elif event.status is WorkflowStatus.HEARTBEAT and not _ANSWERED.isdisjoint(event.attributes):
             return True
-        elif fact.status is WorkflowStatus.SUCCEEDED and state.phase is Phase.RUNNING:
+        elif event.status is WorkflowStatus.SUCCEEDED and state.phase is Phase.RUNNING:
             state.phase = Phase.FINISHING
-        elif fact.status is WorkflowStatus.SAVEPOINT and fact.savepoint is not None:
-            state.savepoints[fact.savepoint] = offset
-        elif fact.status is WorkflowStatus.ROLLBACK_REQUESTED and fact.savepoint is not None:
-            back_to = state.savepoints[fact.savepoint]
+        elif event.status is WorkflowStatus.SAVEPOINT and event.savepoint is not None:
+            state.savepoints[event.savepoint] = offset
+        elif event.status is WorkflowStatus.ROLLBACK_REQUESTED and event.savepoint is not None:
+            back_to = state.savepoints[event.savepoint]
             state.savepoints = {name: at for name, at in state.savepoints.items() if at <= back_to}
             state.turns = (*(t for t in state.turns if t.offset < back_to), EndedEpoch(state.epoch, back_to))
-            state.savepoint = fact.savepoint
+            state.savepoint = event.savepoint
             state.epoch = state.epoch + 1
             return True
-        elif fact.status in _ENDING and state.phase in (Phase.RUNNING, Phase.FINISHING):
+        elif event.status in _ENDING and state.phase in (Phase.RUNNING, Phase.FINISHING):
             state.phase = Phase.TURNED
             state.epoch = state.epoch + 1
             return True
@@ -255,18 +264,18 @@ class MemoryLedger:
             return True
         return fenced
 
-    def _approval(self, state: _Workflow, fact: StepEvent, offset: int) -> None:
-        before = state.approvals.get(fact.step_id)
+    def _approval(self, state: _Workflow, event: StepEvent, offset: int) -> None:
+        before = state.approvals.get(event.step_id)
         now_ms = clock.wall_ms()
         after: Approval | str | None = before
-        if fact.status is StepStatus.REQUESTED and fact.approval is not None:
-            after = approvals.request_approval(before, fact.approval, fact.agent_id, fact.epoch, offset, now_ms)
-        elif fact.status is StepStatus.STARTED and before is not None:
-            after = approvals.use_grant(before, fact.approval, fact.attempt, fact.epoch, now_ms)
-        elif fact.status is StepStatus.NOT_EXECUTED and before is not None:
-            after = approvals.release_grant(before, fact.attempt)
+        if event.status is StepStatus.REQUESTED and event.approval is not None:
+            after = approvals.request_approval(before, event.approval, event.agent_id, event.epoch, offset, now_ms)
+        elif event.status is StepStatus.STARTED and before is not None:
+            after = approvals.use_grant(before, event.approval, event.attempt, event.epoch, now_ms)
+        elif event.status is StepStatus.NOT_EXECUTED and before is not None:
+            after = approvals.release_grant(before, event.attempt)
         if isinstance(after, Approval):
-            state.approvals[fact.step_id] = after
+            state.approvals[event.step_id] = after
 
     def _decide(self, workflow_id: str, decision: Decision, by: str, reason: str, expires_at_ms: int | None) -> None:
         with self._lock:
@@ -286,15 +295,15 @@ class MemoryLedger:
                     argument_digest=approval.argument_digest,
                     expires_at_ms=expires_at_ms,
                 )
-                self._facts.append(resolution)
+                self._events.append(resolution)
                 state.approvals[step_id] = approvals.decide_approval(approval, resolution, state.epoch, clock.wall_ms())
             self._publish_status(workflow_id)
 
     def _publish_status(self, workflow_id: str) -> None:
         state = self._workflows[workflow_id]
-        last = len(self._facts) - 1
-        self.echo(
-            WorkflowEcho(
+        last = len(self._events) - 1
+        self.publish_status(
+            StatusRecord(
                 workflow_id,
                 state.offset,
                 state.epoch,

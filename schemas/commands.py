@@ -158,7 +158,7 @@ class ToldStep:
     residue: str = ""  # What even a successful undo leaves behind.
 
 
-class ToldApproval(Record):
+class ApprovalReport(Record):
     """The status of a call's approval, as published to the agent."""
 
     step_id: str
@@ -171,7 +171,7 @@ class ToldApproval(Record):
     until_ms: int = 0  # When the request or grant expires, by the broker's clock.
 
 
-class WorkflowEcho(Record):
+class StatusRecord(Record):
     """A workflow's status record, for its agent and for operators. Readers drop one with an older `folded_to`.
 
     It is also the processor's only way to reply, so a new record need not mean a change. It answers a start or resume,
@@ -197,7 +197,7 @@ class WorkflowEcho(Record):
     turns: tuple[EndedEpoch, ...] = ()
     steps: tuple[ToldStep, ...] = ()
     """The steps that the last rollback marked, newest first. After a full rollback, only once no undo is running."""
-    approvals: tuple[ToldApproval, ...] = ()  # Approvals requested for calls that have not been made.
+    approvals: tuple[ApprovalReport, ...] = ()  # Approvals requested for calls that have not been made.
     scope: str = ""  # The unique id of the scope whose STARTED began the workflow.
     spared: tuple[str, ...] = ()  # Steps that may appear to follow a rollback's savepoint but are not marked.
     vacant_since_ms: int = 0  # Since when it has waited, past its pivot, for an agent to resume it; otherwise 0.
@@ -265,4 +265,4 @@ class DeadLetter(Record):
 
 
 Command = UndoCommand | ProbeCommand | ResendCommand
-Output = Command | WorkflowEcho | Incident | DeadLetter
+Output = Command | StatusRecord | Incident | DeadLetter

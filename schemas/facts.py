@@ -102,7 +102,7 @@ class TimeoutKind(StrEnum):
     DEADLINE = "deadline"
     STEP = "step"  # The lease of a step's open attempt. `Timeout` lists second meanings of this kind and those below.
     UNDO = "undo"  # The lease of an undo's open attempt.
-    LADDER = "ladder"  # A step is still unknown after its visibility delay, and no reconciliation stage is left.
+    RECONCILIATION = "ladder"  # A step is still unknown after its visibility delay, and no stage is left.
     WINDOW = "window"  # A step's undo window is about to close, or has closed.
 
 
@@ -114,7 +114,7 @@ class Failure:
     message: str
 
 
-class ApprovalTerms(Record):
+class RequestedApproval(Record):
     """A request to approve one call with specific arguments."""
 
     argument_digest: str  # The digest of the tool's name and its complete canonical arguments.
@@ -188,7 +188,7 @@ class StepEvent(Record):
     uses: tuple[str, ...] = ()  # STARTED: digests of the possible ids in the input.
     touches: tuple[str, ...] = ()  # STARTED: digests of the keys that the contract's `resources` select.
     makes: tuple[str, ...] = ()  # SUCCEEDED: digests of the declared ids and the possible ids in the output.
-    approval: ApprovalTerms | None = None  # Set on REQUESTED, and on the STARTED of an approved call.
+    approval: RequestedApproval | None = None  # Set on REQUESTED, and on the STARTED of an approved call.
     origin: Origin = Origin.OWN  # SUCCEEDED: which call made the effect. STARTED: the before-image shows it.
     destroys: bool | None = None  # STARTED: the value of the contract's `destroys_data`. None: not declared.
     generated_id: str = ""  # SUCCEEDED: a digest of the undo's target, if that is an id that the service generated.
@@ -354,8 +354,8 @@ class Timeout(Record):
 
     Two forms stand for no timer and change no workflow (`rules.lane_reports`). A STEP with the attribute
     `unserved_lane`, which has no `attempt`, proposes an incident for a lane that no compensator serves. A WINDOW or
-    LADDER with `withdrawn` makes a step's queued commands fail the ownership check, because an operator has paused
-    their tool or lane.
+    RECONCILIATION with `withdrawn` makes a step's queued commands fail the ownership check, because an operator has
+    paused their tool or lane.
     """
 
     workflow_id: str
@@ -372,7 +372,7 @@ class Timeout(Record):
     attributes: Mapping[str, str] = field(default_factory=dict)
 
 
-class Carry(Record):
+class Snapshot(Record):
     """A state snapshot of an open workflow, written before retention deletes its start from the ledger.
 
     With an empty `workflow_id`, it has other meanings. If it has attributes, it asks the processor about a workflow
@@ -388,4 +388,4 @@ class Carry(Record):
     attributes: Mapping[str, str] = field(default_factory=dict)
 
 
-Fact = StepEvent | WorkflowEvent | UndoEvent | Resolution | Timeout | Carry
+LedgerEvent = StepEvent | WorkflowEvent | UndoEvent | Resolution | Timeout | Snapshot

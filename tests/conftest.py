@@ -106,7 +106,7 @@ def pipeline(monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryPipeline]:
 
 @pytest.fixture
 def work_while_agents_wait(pipeline: MemoryPipeline, monkeypatch: pytest.MonkeyPatch) -> None:
-    """An agent that waits for the fold lets it work, on the test's clock."""
+    """An agent that waits for the processor lets it work, on the test's clock."""
 
     def wait(condition: SharedCondition, look: Callable[[], Any], within_ms: int) -> Any:
         until_ms = pipeline.now_ms + within_ms

@@ -23,8 +23,16 @@ from amends.producers.model.effects import Acknowledged, Write
 from amends.producers.model.ledger import Listener
 from amends.producers.settings import ProducerSettings
 from amends.producers.testing import MemoryLedger
-from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import Phase, StatusRecord
+from amends.schemas.facts import (
+    LedgerEvent,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import HOUR_MS
 from bench.alone import Entry
@@ -57,20 +65,22 @@ class RecordingLedger(MemoryLedger):
         self._effects: dict[str, list[tuple[str, int]]] = defaultdict(list)
         self._failed: list[str] = []
 
-    def write(self, fact: StepEvent | WorkflowEvent) -> Write:
-        offset = self._record(fact)
-        if isinstance(fact, StepEvent):
-            if fact.status is StepStatus.SUCCEEDED:
-                self._effects[fact.workflow_id].append((fact.step_id, fact.workflow_offset))
-        elif fact.status in _ANSWERS:
-            phase, epoch = _ANSWERS[fact.status]
+    def write(self, event: StepEvent | WorkflowEvent) -> Write:
+        offset = self._record(event)
+        if isinstance(event, StepEvent):
+            if event.status is StepStatus.SUCCEEDED:
+                self._effects[event.workflow_id].append((event.step_id, event.workflow_offset))
+        elif event.status in _ANSWERS:
+            phase, epoch = _ANSWERS[event.status]
             if phase is Phase.TURNED:
-                self._failed.append(fact.workflow_id)
-            run = offset if phase is Phase.RUNNING else fact.workflow_offset
-            if listener := self._followers.get(fact.workflow_id):
+                self._failed.append(event.workflow_id)
+            run = offset if phase is Phase.RUNNING else event.workflow_offset
+            if listener := self._followers.get(event.workflow_id):
                 attributes = _WHILE_RUNNING if phase is Phase.RUNNING else {}
                 listener(
-                    WorkflowEcho(fact.workflow_id, run, epoch, phase, offset, answers_offset=run, attributes=attributes)
+                    StatusRecord(
+                        event.workflow_id, run, epoch, phase, offset, answers_offset=run, attributes=attributes
+                    )
                 )
         return Acknowledged(offset, time.time_ns() // 1_000_000)
 
@@ -91,8 +101,8 @@ class RecordingLedger(MemoryLedger):
         self._taken += len(taken)
         return taken
 
-    def _record(self, fact: Fact) -> int:
-        self.records.append((fact.workflow_id.encode(), encode(fact)))
+    def _record(self, event: LedgerEvent) -> int:
+        self.records.append((event.workflow_id.encode(), encode(event)))
         return self._taken + len(self.records) - 1
 
     def _unsubscribe(self, workflow_id: str) -> None:

@@ -10,7 +10,7 @@ from amends.kafka.records import Outgoing
 from amends.processors.model.state.header import Header, Job
 from amends.processors.store.ended_jobs import ID_BYTES, EndedJobs
 from amends.processors.store.thread_index import THREAD_OVERHEAD_BYTES, ThreadIndex
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.threads import Task, name_thread
 from amends.schemas.serialization.codec import encode
 from amends.schemas.topics import DAY_MS
@@ -44,7 +44,7 @@ def _fill_threads(count: int, now_ms: int) -> tuple[Figures, Changes]:
     for number in range(count):
         chat = f"{number // TURNS_PER_THREAD:036}/"
         id = f"{chat}{number:032}"
-        status = WorkflowEcho(id, number, 0, Phase.SUCCEEDED, number, agent_id="assistant", timestamp_ms=now_ms)
+        status = StatusRecord(id, number, 0, Phase.SUCCEEDED, number, agent_id="assistant", timestamp_ms=now_ms)
         threads.add(name_thread(chat), Task(id, number, encode(status), now_ms))
     changes = list(threads.changes())
     names = [name_thread(f"{number:036}/") for number in range(LOOKUPS)]

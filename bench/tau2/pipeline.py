@@ -21,7 +21,7 @@ from amends.local.servers.provision import Servers
 from amends.local.servers.readiness import answers, wait_for
 from amends.local.supervision.child_process import free_port, make_folder, remove_folder
 from amends.local.supervision.components import ManagedProcess, ManagedProcesses, environment, make_topics
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.facts import StepEvent, StepStatus, UndoEvent, UndoStatus
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from bench.tau2.databases import ADDRESS, NO_DRY_RUN
@@ -52,7 +52,7 @@ class Seen:
             decoded = decode(record.value, record)
         except UnreadableRecord:
             return  # a tombstone
-        if isinstance(decoded, WorkflowEcho):
+        if isinstance(decoded, StatusRecord):
             self.phases[decoded.workflow_id] = decoded.phase
         elif isinstance(decoded, StepEvent):
             self.writes[decoded.status] += 1

@@ -15,7 +15,7 @@ from msgspec import Struct, field
 from amends.compensators.core.idempotency_registry import ClaimRequest, Closing, State
 from amends.schemas.attributes.undos import UNAVAILABLE
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
-from amends.schemas.facts import Decision, Fact, Failure, Origin, StepEvent, StepStatus, UndoEvent, UndoStatus
+from amends.schemas.facts import Decision, Failure, LedgerEvent, Origin, StepEvent, StepStatus, UndoEvent, UndoStatus
 from amends.schemas.rules.retries import delay_attributes
 from amends.schemas.rules.truncation import without_output
 
@@ -38,11 +38,11 @@ class Unwritten(Struct, frozen=True):
     too_large: bool = False
 
 
-class LedgerEvent(Struct, frozen=True):
-    """A ledger record as the ownership check sees it. `fact` is the event, or None if the record is unreadable."""
+class LedgerEntry(Struct, frozen=True):
+    """A ledger record as the ownership check sees it. `event` is None if the record is unreadable."""
 
     offset: int
-    fact: Fact | None
+    event: LedgerEvent | None
 
 
 class Unreadable(Struct, frozen=True):
@@ -221,7 +221,7 @@ class Write(Struct, frozen=True):
     The driver sets `timestamp_ms`, which is informational only.
     """
 
-    facts: tuple[Fact, ...]
+    events: tuple[LedgerEvent, ...]
 
 
 class Send(Struct, frozen=True):
@@ -231,7 +231,7 @@ class Send(Struct, frozen=True):
     Nothing may rely on them until `AwaitSent` has returned.
     """
 
-    facts: tuple[Fact, ...]
+    events: tuple[LedgerEvent, ...]
 
 
 class AwaitSent(Struct, frozen=True):
@@ -239,7 +239,7 @@ class AwaitSent(Struct, frozen=True):
 
 
 class ReadBack(Struct, frozen=True):
-    """Read the workflow's events in an inclusive offset range. Result: `tuple[LedgerEvent, ...]` or `Unreadable`."""
+    """Read the workflow's events in an inclusive offset range. Result: `tuple[LedgerEntry, ...]` or `Unreadable`."""
 
     from_offset: int
     to_offset: int
@@ -339,22 +339,22 @@ type Steps[T] = Generator[Effect, Any, T]
 WRITE_AGAIN_MS = 500
 
 
-def read_back(as_of: int, own_offsets: Sequence[int], owner: str) -> Steps[tuple[LedgerEvent, ...] | Unreadable]:
+def read_back(as_of: int, own_offsets: Sequence[int], owner: str) -> Steps[tuple[LedgerEntry, ...] | Unreadable]:
     """Return the workflow's other events between `as_of` and the last STARTED that `owner` wrote at `own_offsets`.
 
     A range that does not end with the last STARTED is rejected. It may come from another ledger, or from this one
     before it was truncated or recreated, and could therefore be missing another compensator's STARTED.
     """
     last = max(own_offsets)
-    events: tuple[LedgerEvent, ...] | Unreadable = yield ReadBack(as_of + 1, last)
+    events: tuple[LedgerEntry, ...] | Unreadable = yield ReadBack(as_of + 1, last)
     if isinstance(events, Unreadable):
         return events
-    if not events or events[-1].offset != last or not _is_started_by(events[-1].fact, owner):
+    if not events or events[-1].offset != last or not _is_started_by(events[-1].event, owner):
         return Unreadable(f"the STARTED event just written is not in the ledger between offsets {as_of} and {last}")
-    return tuple(found for found in events if not (found.offset in own_offsets and _is_started_by(found.fact, owner)))
+    return tuple(found for found in events if not (found.offset in own_offsets and _is_started_by(found.event, owner)))
 
 
-def _is_started_by(event: Fact | None, owner: str) -> bool:
+def _is_started_by(event: LedgerEvent | None, owner: str) -> bool:
     match event:
         case UndoEvent(status=UndoStatus.STARTED):
             return event.owner == owner
@@ -364,7 +364,7 @@ def _is_started_by(event: Fact | None, owner: str) -> bool:
             return False
 
 
-def write_until_acked(events: tuple[Fact, ...]) -> Steps[None]:
+def write_until_acked(events: tuple[LedgerEvent, ...]) -> Steps[None]:
     """Write events, retrying until each is acknowledged. An event that is too large is retried without its output.
 
     Use this only for outcomes. They name their attempt, so a duplicate is harmless, whereas losing one would make a
@@ -378,7 +378,7 @@ def write_until_acked(events: tuple[Fact, ...]) -> Steps[None]:
             yield Wait(WRITE_AGAIN_MS)
 
 
-def await_sent_acked(events: tuple[Fact, ...]) -> Steps[None]:
+def await_sent_acked(events: tuple[LedgerEvent, ...]) -> Steps[None]:
     """Wait for `events`, which must be all the events queued by `Send`, and rewrite any that are unacknowledged."""
     answers: tuple[Written | Unwritten, ...] = yield AwaitSent()
     waiting = _unwritten(events, answers)
@@ -387,7 +387,7 @@ def await_sent_acked(events: tuple[Fact, ...]) -> Steps[None]:
         yield from write_until_acked(waiting)
 
 
-def _unwritten(events: tuple[Fact, ...], answers: tuple[Written | Unwritten, ...]) -> tuple[Fact, ...]:
+def _unwritten(events: tuple[LedgerEvent, ...], answers: tuple[Written | Unwritten, ...]) -> tuple[LedgerEvent, ...]:
     return tuple(
         without_output(event) if answer.too_large else event
         for event, answer in zip(events, answers, strict=True)

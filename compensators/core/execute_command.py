@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from amends.compensators.core.effects import (
     Claim,
-    LedgerEvent,
+    LedgerEntry,
     ReadClock,
     Report,
     Send,
@@ -160,7 +160,7 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
 
 
 def _check_ownership(
-    member: ClaimedAttempt, ack: Written | Unwritten, events: tuple[LedgerEvent, ...]
+    member: ClaimedAttempt, ack: Written | Unwritten, events: tuple[LedgerEntry, ...]
 ) -> OwnershipResult:
     if isinstance(ack, Unwritten):
         return Lost(closed=False)

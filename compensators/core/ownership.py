@@ -34,7 +34,7 @@ from itertools import takewhile
 
 from msgspec import Struct
 
-from amends.compensators.core.effects import LedgerEvent
+from amends.compensators.core.effects import LedgerEntry
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.children import VERDICT
 from amends.schemas.attributes.lanes import WITHDRAWN
@@ -45,7 +45,7 @@ from amends.schemas.facts import (
     ACCEPTED,
     UNKNOWN_OFFSET,
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -85,10 +85,10 @@ OwnershipResult = Owned | Released | Lost
 
 
 def check_undo_ownership(
-    command: UndoCommand, entry: UndoEntry, owner: str, own_offset: int, events: Sequence[LedgerEvent]
+    command: UndoCommand, entry: UndoEntry, owner: str, own_offset: int, events: Sequence[LedgerEntry]
 ) -> OwnershipResult:
     """Decide whether `owner`, whose STARTED is at `own_offset`, may run the attempt in `entry`."""
-    before = [found.fact for found in events if command.as_of < found.offset < own_offset]
+    before = [found.event for found in events if command.as_of < found.offset < own_offset]
     if not before:
         return Owned()
     if any(_closes(event, entry) for event in before):
@@ -100,7 +100,7 @@ def check_undo_ownership(
     return Owned() if reason is None else Released(reason)
 
 
-def _closes(event: Fact | None, entry: UndoEntry) -> bool:
+def _closes(event: LedgerEvent | None, entry: UndoEntry) -> bool:
     if not isinstance(event, UndoEvent) or (event.step_id, event.generation) != (entry.step_id, entry.generation):
         return False
     # From an earlier attempt, only UNDONE closes the undo. From this or a later one, NOTHING_TO_UNDO does too.
@@ -108,7 +108,7 @@ def _closes(event: Fact | None, entry: UndoEntry) -> bool:
     return event.status is UndoStatus.UNDONE if earlier else event.status in CLOSING
 
 
-def _preempts(event: Fact | None, entry: UndoEntry, owner: str) -> bool:
+def _preempts(event: LedgerEvent | None, entry: UndoEntry, owner: str) -> bool:
     own = (entry.generation, entry.attempt)
     match event:
         case None:  # an unreadable record may be another compensator's STARTED
@@ -124,7 +124,7 @@ def _preempts(event: Fact | None, entry: UndoEntry, owner: str) -> bool:
             return False
 
 
-def _stale_plan_reason(event: Fact | None, command: UndoCommand, entry: UndoEntry) -> str | None:
+def _stale_plan_reason(event: LedgerEvent | None, command: UndoCommand, entry: UndoEntry) -> str | None:
     match event:
         case StepEvent(status=StepStatus.STARTED) if _same_run(event.workflow_offset, command.workflow_offset):
             return f"step {event.step_id} ({event.tool_name}) started after the undo was planned"
@@ -154,7 +154,7 @@ def _stale_plan_reason(event: Fact | None, command: UndoCommand, entry: UndoEntr
             return None
 
 
-def _overlaps(event: Fact | None, entry: UndoEntry, owner: str) -> str | None:
+def _overlaps(event: LedgerEvent | None, entry: UndoEntry, owner: str) -> str | None:
     """Detect an overlap with a covering undo. No plan contains both, but an older plan's command may still run."""
     if not isinstance(event, UndoEvent) or event.owner == owner:
         return None
@@ -165,7 +165,7 @@ def _overlaps(event: Fact | None, entry: UndoEntry, owner: str) -> str | None:
     return None
 
 
-def _stopped(before: Sequence[Fact | None], command: UndoCommand, entry: UndoEntry) -> str | None:
+def _stopped(before: Sequence[LedgerEvent | None], command: UndoCommand, entry: UndoEntry) -> str | None:
     """Detect that the batch has stopped at an earlier undo.
 
     When an attempt ends without closing its undo, the processor reassigns the concurrency slots of the rest of the
@@ -180,7 +180,7 @@ def _stopped(before: Sequence[Fact | None], command: UndoCommand, entry: UndoEnt
     return None
 
 
-def _ended(event: Fact | None) -> tuple[str | None, int | None, int | None] | None:
+def _ended(event: LedgerEvent | None) -> tuple[str | None, int | None, int | None] | None:
     """Return the step, generation and attempt that an event ends, or None."""
     match event:
         case UndoEvent() if event.status is not UndoStatus.STARTED:
@@ -247,18 +247,18 @@ def _same_run(event_offset: int, command_offset: int) -> bool:
 
 
 def find_resend_obstacle(
-    command: ResendCommand, attempt: str, own_offset: int, events: Sequence[LedgerEvent]
+    command: ResendCommand, attempt: str, own_offset: int, events: Sequence[LedgerEntry]
 ) -> str | None:
     """Return why the re-send whose STARTED is at `own_offset` must not be sent, or None if it may be.
 
     No other compensator shares the attempt id, so the caller can always end the attempt with NOT_EXECUTED.
     """
-    before = [found.fact for found in events if command.as_of < found.offset < own_offset]
+    before = [found.event for found in events if command.as_of < found.offset < own_offset]
     reasons = (_resend_obstacle(event, command, attempt) for event in before)
     return next((reason for reason in reasons if reason), None)
 
 
-def _resend_obstacle(event: Fact | None, command: ResendCommand, attempt: str) -> str | None:
+def _resend_obstacle(event: LedgerEvent | None, command: ResendCommand, attempt: str) -> str | None:
     match event:
         case None:
             return "an unreadable record precedes it in the ledger"
@@ -269,7 +269,7 @@ def _resend_obstacle(event: Fact | None, command: ResendCommand, attempt: str) -
             return "the step is known to have happened"
         case UndoEvent(step_id=command.step_id):
             return "the undo of the step has begun"
-        case Timeout(kind=TimeoutKind.LADDER, step_id=command.step_id):
+        case Timeout(kind=TimeoutKind.RECONCILIATION, step_id=command.step_id):
             return "the time allowed for reconciliation has run out"
         case Resolution(step_id=command.step_id) if event.decision is not Decision.UNKNOWN:
             return f"{event.by} resolved the step as {event.decision.value}"

@@ -81,7 +81,7 @@ from amends.tools.definition.handlers import Role
 from amends.tools.errors import ArgumentsDoNotFit, CannotResend, NoHandler
 from amends.tools.registry import HandlerRegistry
 from amends.tools.runner import RunningStep
-from amends.tools.step import Step, step_from_facts
+from amends.tools.step import Step, step_from_events
 
 log = logging.getLogger(__name__)
 
@@ -111,7 +111,7 @@ class PastStep(Struct, frozen=True):
 def build_past_step(started: StepEvent, outcome: StepEvent | Resolution | None, key: str) -> PastStep:
     """Build a `PastStep` from a step's STARTED and outcome events. Raises UnreadablePayload."""
     attributes = {**started.attributes, **(outcome.attributes if outcome is not None else {})}
-    step = step_from_facts(started, outcome, key=key)
+    step = step_from_events(started, outcome, key=key)
     return PastStep(step, started.contract, encrypted_among(attributes), (outcome or started).undo_arguments)
 
 

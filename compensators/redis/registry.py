@@ -143,19 +143,19 @@ class RedisRegistry:
         *,
         prefix: str = "amends",
         ttl_ms: int = TTL_MS,
-        on_away: Callable[[], None] = lambda: None,
+        on_unreachable: Callable[[], None] = lambda: None,
         now_s: Callable[[], float] = time.monotonic,
     ) -> None:
         self._client = client
         self._wire = None if isinstance(client, RedisCluster) else RedisWire(client)
         self._prefix = prefix
         self._ttl_ms = ttl_ms
-        self._on_away = on_away
+        self._on_unreachable = on_unreachable
         self._now_s = now_s
         self._waiting: list[_Call] = []
         self._sender: asyncio.Task[None] | None = None
         self._delay: asyncio.TimerHandle | None = None
-        self._away = False
+        self._is_unreachable = False
         self._left_alone_until_s = 0.0
 
     async def claim(self, requests: tuple[ClaimRequest, ...]) -> tuple[ClaimAnswer, ...]:
@@ -181,7 +181,7 @@ class RedisRegistry:
         if fence == NO_FENCE:
             return self._completed_future(False)
         arguments: list[str | int] = [self._ttl_ms, attempt, fence, state.value, *self._encode(closing)]
-        return self._begin(_SETTLE, [self._key(key, group)], arguments, bool, may_wait=not self._away)
+        return self._begin(_SETTLE, [self._key(key, group)], arguments, bool, may_wait=not self._is_unreachable)
 
     def _encode(self, closing: Closing | None) -> list[str]:
         """Return the field `closing`, and `evidence` if there is any."""
@@ -211,8 +211,8 @@ class RedisRegistry:
         may_wait: bool = False,
     ) -> asyncio.Future[T]:
         """Queue a script, and return a future for `read(reply)`. The reply is None if Redis is unreachable."""
-        if self._now_s() < self._left_alone_until_s or (self._away and self._is_sending()):
-            self._on_away()
+        if self._now_s() < self._left_alone_until_s or (self._is_unreachable and self._is_sending()):
+            self._on_unreachable()
             return self._completed_future(read(None))
         loop = asyncio.get_running_loop()
         call = _Call(script, keys, arguments, read, loop.create_future())
@@ -245,7 +245,7 @@ class RedisRegistry:
             try:
                 answers = await self._send(calls)
             except (RedisError, RedisClusterException, OSError, TimeoutError) as error:
-                self._went_away(error)
+                self._note_unreachable(error)
                 calls = [*calls, *self._waiting]
                 self._waiting = []
                 answers = [None for _ in calls]
@@ -269,11 +269,11 @@ class RedisRegistry:
                 answers[i] = answer
         failed = next((answer for answer in answers if isinstance(answer, Exception)), None)
         if failed is not None:
-            self._went_away(failed)
+            self._note_unreachable(failed)
             if self._wire is not None:  # reconnect: after a failover, the address may lead to the new primary
                 await self._wire.close(waits=False)
-        elif self._away:
-            self._away = False
+        elif self._is_unreachable:
+            self._is_unreachable = False
             log.warning("the idempotency registry's Redis is back")
         return [None if isinstance(answer, Exception) else answer for answer in answers]
 
@@ -286,11 +286,11 @@ class RedisRegistry:
                 pipeline.execute_command(*command)
             return await pipeline.execute(raise_on_error=False)
 
-    def _went_away(self, error: Exception) -> None:
-        self._on_away()
+    def _note_unreachable(self, error: Exception) -> None:
+        self._on_unreachable()
         self._left_alone_until_s = self._now_s() + LEFT_ALONE_MS / 1000
-        if not self._away:
-            self._away = True
+        if not self._is_unreachable:
+            self._is_unreachable = True
             log.warning(
                 "the idempotency registry's Redis does not answer; continuing with only the ownership check: %s",
                 safe_error_text(error),
@@ -301,7 +301,7 @@ class RedisRegistry:
             return _claim_answer(answer)
         except (ValueError, TypeError, KeyError, OverflowError, RecursionError) as error:
             # An unreadable entry must not block its undo forever.
-            self._on_away()
+            self._on_unreachable()
             log.warning("unreadable idempotency registry entry; continuing with only the ownership check: %r", error)
             return ClaimGranted(NO_FENCE)
 

@@ -43,7 +43,7 @@ from amends.compensators.service.ledger_reader import WorkflowReader
 from amends.kafka.errors import NotWritten, WriteError
 from amends.kafka.produce.publisher import Begun, Publisher
 from amends.kafka.records import Ack, Outgoing, Writable
-from amends.schemas.facts import Fact, Resolution, StepEvent, UndoEvent
+from amends.schemas.facts import LedgerEvent, Resolution, StepEvent, UndoEvent
 from amends.schemas.serialization.codec import encode_value
 from amends.schemas.serialization.headers import headers_of
 
@@ -79,7 +79,7 @@ class Driver:
         self._partition = partition
         self._key = key
         self._source = source
-        self._unconfirmed: list[Fact] = []  # the events of `_sent`, followed by those of `_held`
+        self._unconfirmed: list[LedgerEvent] = []  # the events of `_sent`, followed by those of `_held`
         self._held: list[Outgoing] = []
         self._hold_timer: asyncio.TimerHandle | None = None
         self._sent: list[Begun] = []
@@ -94,7 +94,7 @@ class Driver:
                 if type(effect) is ReadClock:
                     answer = lease_clock_ms()
                 elif type(effect) is Send:
-                    self._hold(effect.facts)
+                    self._hold(effect.events)
                     answer = None
                 elif type(effect) is Settle:
                     answer = self._settle(effect)
@@ -130,7 +130,7 @@ class Driver:
             case Claim():
                 return self._registry.claim(effect.requests)
             case Write():
-                return self._write(effect.facts)
+                return self._write(effect.events)
             case AwaitSent():
                 return self._await_sent()
             case ReadBack():
@@ -156,12 +156,12 @@ class Driver:
         )
         return asyncio.ensure_future(settled)
 
-    async def _write(self, events: tuple[Fact, ...]) -> tuple[Written | Unwritten, ...]:
+    async def _write(self, events: tuple[LedgerEvent, ...]) -> tuple[Written | Unwritten, ...]:
         self._send_held()
         records = self._outgoing_each(events)
         return self._results(events, records, await self._publisher.publish_each(records))
 
-    def _hold(self, events: tuple[Fact, ...]) -> None:
+    def _hold(self, events: tuple[LedgerEvent, ...]) -> None:
         self._unconfirmed += events
         self._held += self._outgoing_each(events)
         if self._hold_timer is None:
@@ -180,7 +180,7 @@ class Driver:
         return self._results(events, [record for record, _ in sent], await self._publisher.answers(sent))
 
     def _results(
-        self, events: Sequence[Fact], records: Sequence[Writable], answers: Sequence[Ack | WriteError]
+        self, events: Sequence[LedgerEvent], records: Sequence[Writable], answers: Sequence[Ack | WriteError]
     ) -> tuple[Written | Unwritten, ...]:
         results: list[Written | Unwritten] = []
         for event, record, answer in zip(events, records, answers, strict=True):
@@ -191,11 +191,11 @@ class Driver:
                 results.append(Unwritten(certain=isinstance(answer, NotWritten), too_large=answer.too_large))
         return tuple(results)
 
-    def _outgoing_each(self, events: tuple[Fact, ...]) -> list[Outgoing]:
+    def _outgoing_each(self, events: tuple[LedgerEvent, ...]) -> list[Outgoing]:
         now_ms = wall_ms()
         return [self._outgoing(event, now_ms) for event in events]
 
-    def _outgoing(self, event: Fact, now_ms: int) -> Outgoing:
+    def _outgoing(self, event: LedgerEvent, now_ms: int) -> Outgoing:
         if isinstance(event, (StepEvent, UndoEvent, Resolution)) and event.error is not None:
             self._errors[event.step_id] = event
         headers = headers_of(event, source=self._source, event_id=f"{_EVENTS}{next(_numbers)}", time_ms=now_ms)

@@ -12,17 +12,17 @@ from __future__ import annotations
 import asyncio
 import typing
 
-from amends.compensators.core.effects import LedgerEvent, Unreadable
+from amends.compensators.core.effects import LedgerEntry, Unreadable
 from amends.compensators.execution.handler_runner import PastStep, StepGone, StepOutOfReach, build_past_step
 from amends.kafka.errors import KafkaFault, RecordGone
 from amends.kafka.ledger_cache.follower import LedgerFollower
 from amends.kafka.records import Record
 from amends.kafka.signing.keyring import Keyring
-from amends.schemas.facts import Fact, Resolution, StepEvent
+from amends.schemas.facts import LedgerEvent, Resolution, StepEvent
 from amends.schemas.payload.codec import UnreadablePayload
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as
 
-FACTS: tuple[type, ...] = typing.get_args(Fact)
+EVENT_TYPES: tuple[type, ...] = typing.get_args(LedgerEvent)
 DEADLINE_MS = 10_000
 
 
@@ -35,17 +35,17 @@ class WorkflowReader:
         self._partition = partition
         self._key = key
         self._fetched: dict[int, Record] = {}  # caches the last step, which an attempt may read several times
-        self._written: dict[int, tuple[bytes | None, Fact]] = {}
+        self._written: dict[int, tuple[bytes | None, LedgerEvent]] = {}
 
-    def note_written(self, offset: int, value: bytes | None, event: Fact) -> None:
+    def note_written(self, offset: int, value: bytes | None, event: LedgerEvent) -> None:
         """Note that Kafka has acknowledged this workflow's `event`, encoded as `value`, at `offset`."""
         self._written[offset] = value, event
 
-    async def read_back(self, from_offset: int, to_offset: int) -> tuple[LedgerEvent, ...] | Unreadable:
+    async def read_back(self, from_offset: int, to_offset: int) -> tuple[LedgerEntry, ...] | Unreadable:
         """Return all of the workflow's records in the inclusive range, including unreadable ones."""
         offsets = range(from_offset, to_offset + 1)
         if all(offset in self._written for offset in offsets):
-            return tuple(LedgerEvent(offset, self._written[offset][1]) for offset in offsets)
+            return tuple(LedgerEntry(offset, self._written[offset][1]) for offset in offsets)
         try:
             records = await self._follower.read(
                 self._partition, self._key, from_offset, to_offset, deadline_ms=DEADLINE_MS
@@ -54,11 +54,11 @@ class WorkflowReader:
             return Unreadable(str(error))
         if self._keyring is not None:
             records = self._keyring.admitted(records, report=True)
-        return tuple(LedgerEvent(record.offset, self._event_in(record)) for record in records)
+        return tuple(LedgerEntry(record.offset, self._event_in(record)) for record in records)
 
-    def _event_in(self, record: Record) -> Fact | None:
+    def _event_in(self, record: Record) -> LedgerEvent | None:
         own = self._written.get(record.offset)
-        return own[1] if own is not None and own[0] == record.value else _fact(record)
+        return own[1] if own is not None and own[0] == record.value else _decode_event(record)
 
     async def past_step(self, started_offset: int, outcome_offset: int, key: str) -> PastStep:
         """Return the step whose STARTED and outcome are at these offsets. `outcome_offset` is -1 if there is none.
@@ -108,15 +108,15 @@ def _decode_step_event(record: Record) -> StepEvent:
 
 
 def _outcome(record: Record) -> StepEvent | Resolution:
-    event = _fact(record)
+    event = _decode_event(record)
     if not isinstance(event, StepEvent | Resolution):
         raise StepGone(f"expected a step's outcome at offset {record.offset}, but found {type(event).__name__}")
     return event
 
 
-def _fact(record: Record) -> Fact | None:
+def _decode_event(record: Record) -> LedgerEvent | None:
     try:
         found = decode(record.value, record)
     except UnreadableRecord:
         return None
-    return typing.cast("Fact", found) if isinstance(found, FACTS) else None
+    return typing.cast("LedgerEvent", found) if isinstance(found, EVENT_TYPES) else None

@@ -148,7 +148,7 @@ def _default_lanes(kafka: KafkaSettings, settings: CompensatorSettings, tools: H
 
 @contextlib.asynccontextmanager
 async def opened_registry(
-    settings: CompensatorSettings, on_away: Callable[[], None], retention_ms: int = TTL_MS
+    settings: CompensatorSettings, on_unreachable: Callable[[], None], retention_ms: int = TTL_MS
 ) -> AsyncIterator[Registry]:
     """Open the idempotency registry. Raises SettingsWrong or RegistryUnusable; if it is unreachable, only warns.
 
@@ -164,7 +164,7 @@ async def opened_registry(
         client,
         prefix=settings.registry_prefix,
         ttl_ms=min(TTL_MS, retention_ms),
-        on_away=on_away,
+        on_unreachable=on_unreachable,
     )
     try:
         for warning in await registry.check(reads_settings=settings.redis_check == "read"):

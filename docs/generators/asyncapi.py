@@ -13,7 +13,7 @@ from tests.architecture.source_roots import ROOT
 from amends.schemas import keys
 from amends.schemas.attributes.workflows import STATUS_SHARD
 from amends.schemas.commands import Command
-from amends.schemas.facts import Fact
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.rules.status_shards import GUEST
 from amends.schemas.serialization.codec import ON_TOPICS, WIRE_NAMES, fingerprint_of, schema_of
 from amends.schemas.serialization.headers import CONTENT_TYPE
@@ -54,7 +54,7 @@ DESCRIPTION = [
     "`instance`, any process that knows the run can continue or end it. docs/internals/protocol.md describes these.",
 ]
 
-EVENTS = [WIRE_NAMES[record] for record in typing.get_args(Fact)]
+EVENTS = [WIRE_NAMES[record] for record in typing.get_args(LedgerEvent)]
 COMMANDS = [WIRE_NAMES[record] for record in typing.get_args(Command)]
 CHANNELS = {
     "ledger": (

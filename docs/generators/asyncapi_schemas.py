@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import inspect
 import re
-import sys
 import typing
 from enum import StrEnum
 from typing import Any
@@ -81,7 +80,7 @@ def _annotate(schema: dict[str, Any], record: type) -> dict[str, Any]:
         if values := [member.value for enum in enums for member in enum] or _PLAIN_STRINGS.get(place):
             field["x-allowed-values"] = values
         for nested in _records_in(field["type"]):
-            _annotate(nested, getattr(sys.modules[record.__module__], nested["name"]))
+            _annotate(nested, next(iter(typing.get_args(hint)), hint))  # the X of `X | None` or `tuple[X, ...]`
     return schema
 
 

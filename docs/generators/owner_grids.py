@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from docs.generators.state_grids import Grid, grid
 from tests.support.compensator_harness import AS_OF, entry, run_of
 
-from amends.compensators.core.effects import LedgerEvent
+from amends.compensators.core.effects import LedgerEntry
 from amends.compensators.core.idempotency_registry import ClaimRequest, Closing, MemoryRegistry, State
 from amends.compensators.core.ownership import Lost, Owned, Released, check_undo_ownership
 from amends.schemas.attributes.undos import COVERED_BY
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -74,11 +74,11 @@ def _undo(status: UndoStatus, attempt: int, generation: int = 1) -> UndoEvent:
     return UndoEvent("w", "s1", generation, attempt, status, "another")
 
 
-def _ruling(decision: Decision, writer: Party = Party.PERSON, step: str | None = "s1") -> Resolution:
+def _resolution(decision: Decision, writer: Party = Party.PERSON, step: str | None = "s1") -> Resolution:
     return Resolution("w", decision, writer, "ann", step_id=step)
 
 
-FOUND: Mapping[str, Fact | None] = {
+FOUND: Mapping[str, LedgerEvent | None] = {
     "nothing relevant": WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT),
     "another compensator's STARTED for this attempt": _undo(UndoStatus.STARTED, 2),
     "any event of a later attempt": _undo(UndoStatus.STARTED, 3),
@@ -97,12 +97,12 @@ FOUND: Mapping[str, Fact | None] = {
     "the workflow failed in the epoch of the command": WorkflowEvent("w", 1, WorkflowStatus.FAILED),
     "the workflow failed in an earlier epoch": WorkflowEvent("w", 0, WorkflowStatus.FAILED),
     "the undo window is closing or has closed": Timeout("w", TimeoutKind.WINDOW, 0, 1, 1, step_id="s1"),
-    "an operator decision on this undo": _ruling(Decision.ACCEPT_LOSS),
-    "an operator decision on the whole plan": _ruling(Decision.REPLAY_PLAN, step=None),
+    "an operator decision on this undo": _resolution(Decision.ACCEPT_LOSS),
+    "an operator decision on the whole plan": _resolution(Decision.REPLAY_PLAN, step=None),
     "a repeated probe found another step's effect": Resolution(
         "w", Decision.PRESENT, Party.COMPENSATOR, "another", step_id="s9", probe_number=1
     ),
-    "other evidence from a probe": _ruling(Decision.PRESENT, Party.COMPENSATOR),
+    "other evidence from a probe": _resolution(Decision.PRESENT, Party.COMPENSATOR),
 }
 
 
@@ -110,8 +110,8 @@ def ownership_grid() -> Grid:
     own = entry("s1", attempt=2, generation=1)
 
     def cell(_: str, found: str) -> str:
-        facts = [LedgerEvent(AS_OF + 1, FOUND[found])]
-        match check_undo_ownership(run_of(own), own, "me", AS_OF + 2, facts):
+        events = [LedgerEntry(AS_OF + 1, FOUND[found])]
+        match check_undo_ownership(run_of(own), own, "me", AS_OF + 2, events):
             case Owned():
                 return "owned: the undo runs"
             case Released():

@@ -65,7 +65,7 @@ SECTIONS = (
     ),
     (
         "Reconciliation of an unknown call",
-        step_grids.ladder_grid,
+        step_grids.reconciliation_grid,
         "Each cell lists the reconciliation stages in order (`processors/steps/reconciliation.py`). A stage runs"
         " only if the previous one was inconclusive. *Rolling back* means that the step is marked for compensation."
         " *Finishing* means that the workflow has reported success and is waiting for the call's outcome.",

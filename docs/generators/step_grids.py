@@ -37,14 +37,14 @@ def _step(state: str) -> Step:
 
 
 def attempt_grid() -> Grid:
-    def cell(state: str, fact: str) -> str:
+    def cell(state: str, event: str) -> str:
         before = _step(state)
-        if fact in StepStatus.__members__:
-            after = call_attempts.apply_step_event(before, _event(StepStatus[fact]), None, 9, 9)
-        elif fact == "the lease expired":
+        if event in StepStatus.__members__:
+            after = call_attempts.apply_step_event(before, _event(StepStatus[event]), None, 9, 9)
+        elif event == "the lease expired":
             after = call_attempts.time_out(before, "p1", None, 9, 9)
         else:
-            decision = Decision(fact.removeprefix("evidence: "))
+            decision = Decision(event.removeprefix("evidence: "))
             resolution = Resolution("w", decision, Party.COMPENSATOR, "probe", step_id="s", attempts=("p1",))
             after = call_attempts.apply_evidence(before, resolution, 9, 9)
             told = call_status(after) if call_status(after) is not call_status(before) else ""
@@ -53,9 +53,9 @@ def attempt_grid() -> Grid:
         renewed = after.attempts != before.attempts and old == new
         return change(old, new, before.incidents, after.incidents) or ("lease renewed" if renewed else "")
 
-    facts = ["STARTED", "HEARTBEAT", *(end.value for end in ENDS), "the lease expired"]
+    events = ["STARTED", "HEARTBEAT", *(end.value for end in ENDS), "the lease expired"]
     told = [f"evidence: {decision.value}" for decision in EVIDENCE]
-    return grid("event", ["none", "open", *(end.value.lower() for end in ENDS)], [*facts, *told], cell)
+    return grid("event", ["none", "open", *(end.value.lower() for end in ENDS)], [*events, *told], cell)
 
 
 def status_grid() -> Grid:
@@ -81,7 +81,7 @@ def _rule(decision: Decision) -> Callable[[Ledger], object]:
     return lambda on: on.resolve("x", decision, writer=Party.PERSON)
 
 
-UNDO_FACTS: Mapping[str, Callable[[Ledger], object]] = {
+UNDO_EVENTS: Mapping[str, Callable[[Ledger], object]] = {
     "STARTED": lambda on: on.undo("x", UndoStatus.STARTED),
     "UNDONE": lambda on: on.undo("x", UndoStatus.UNDONE),
     "NOTHING_TO_UNDO": lambda on: on.undo("x", UndoStatus.NOTHING_TO_UNDO),
@@ -128,14 +128,14 @@ def _undo_in_words(step: Step) -> str:
 
 
 def undo_grid() -> Grid:
-    def cell(state: str, fact: str) -> str:
+    def cell(state: str, event: str) -> str:
         ledger = _undo(state)
         before = ledger.step("x")
-        UNDO_FACTS[fact](ledger)
+        UNDO_EVENTS[event](ledger)
         after = ledger.step("x")
         return change(_undo_in_words(before), _undo_in_words(after), before.incidents, after.incidents)
 
-    return grid("event", UNDO_STATES, UNDO_FACTS, cell)
+    return grid("event", UNDO_STATES, UNDO_EVENTS, cell)
 
 
 def doubt_grid() -> Grid:
@@ -161,7 +161,7 @@ def doubt_grid() -> Grid:
 # --- reconciliation ---------------------------------------------------------------------------------------------------
 
 
-def ladder_grid() -> Grid:
+def reconciliation_grid() -> Grid:
     remotes = [f"{call.value}, undo {undo.value}" for call, undo in product(Idempotency, Idempotency)]
 
     def cell(column: str, remote: str) -> str:
@@ -170,17 +170,17 @@ def ladder_grid() -> Grid:
             "x", call=Idempotency(call), undo=Idempotency(undo), probe=column.startswith("with probe")
         )
         step = replace(_step("unknown"), undo_arguments=b"{}")
-        rungs: list[str] = []
+        stages: list[str] = []
         marked = column.endswith("rolling back")
-        while not rungs or rungs[-1] not in (ReconciliationStage.UNDO.value, ReconciliationStage.INCIDENT.value):
+        while not stages or stages[-1] not in (ReconciliationStage.UNDO.value, ReconciliationStage.INCIDENT.value):
             stage = next_reconciliation_stage(step, CallStatus.UNKNOWN, contract, marked=marked, now_ms=10**6).stage
-            rungs.append(stage.value)
+            stages.append(stage.value)
             step = (
                 step.with_reconciliation(probes=99)
                 if stage is ReconciliationStage.PROBE
                 else step.with_reconciliation(resends=RESENDS_MAX)
             )
-        return ", ".join(rungs)
+        return ", ".join(stages)
 
     columns = [f"{probe}, {which}" for which in ("rolling back", "finishing") for probe in ("with probe", "no probe")]
     return grid("idempotency of call and undo", columns, remotes, cell)

@@ -62,7 +62,7 @@ def _late(ledger: Ledger, epoch: int) -> None:
     ledger.did("late", contract_of("tool"), epoch=epoch)
 
 
-WORKFLOW_FACTS: Mapping[str, Callable[[Ledger, int], object]] = {
+WORKFLOW_EVENTS: Mapping[str, Callable[[Ledger, int], object]] = {
     "STARTED, as a new workflow": lambda on, epoch: on.start(),
     "STARTED, to resume": lambda on, epoch: on.start(on_existing="resume"),
     "the agent reports success": lambda on, epoch: on.report(WorkflowStatus.SUCCEEDED, epoch=epoch),
@@ -85,12 +85,12 @@ WORKFLOW_FACTS: Mapping[str, Callable[[Ledger, int], object]] = {
 
 
 def workflow_grid() -> Grid:
-    def cell(phase: str, fact: str) -> str:
-        ledger = _workflow(phase, deadline_ms=LEASE_MS if fact == "the deadline passes" else None)
+    def cell(phase: str, event: str) -> str:
+        ledger = _workflow(phase, deadline_ms=LEASE_MS if event == "the deadline passes" else None)
         found = ledger.partition.workflow("w")
         epoch = 0 if found is None else found.header.epoch
         before = [] if found is None else [trouble for _, trouble in found.list_open_incidents()]
-        WORKFLOW_FACTS[fact](ledger, epoch)
+        WORKFLOW_EVENTS[event](ledger, epoch)
         found = ledger.partition.workflow("w")
         if found is None:
             return ""
@@ -99,7 +99,7 @@ def workflow_grid() -> Grid:
             after = f"{after}, epoch + {found.header.epoch - epoch}"
         return change(phase, after, before, [trouble for _, trouble in found.list_open_incidents()])
 
-    return grid("event", [phase.value for phase in Phase], WORKFLOW_FACTS, cell)
+    return grid("event", [phase.value for phase in Phase], WORKFLOW_EVENTS, cell)
 
 
 # --- a child, in its parent -------------------------------------------------------------------------------------------
@@ -134,35 +134,35 @@ def _parent(state: str) -> Ledger:
 
 
 def child_grid() -> Grid:
-    def cell(state: str, fact: str) -> str:
+    def cell(state: str, event: str) -> str:
         ledger = _parent(state)
         before = _child(ledger)
-        if fact.startswith("child reports"):
-            _answer(ledger, fact.split()[2].strip(","), 10 if fact.endswith("outdated") else 99)
-        elif fact == "the parent fails":
+        if event.startswith("child reports"):
+            _answer(ledger, event.split()[2].strip(","), 10 if event.endswith("outdated") else 99)
+        elif event == "the parent fails":
             ledger.report(WorkflowStatus.FAILED)
         else:
-            ledger.resolve("child/1/c", Decision(fact.removeprefix("operator: ")), writer=Party.PERSON)
+            ledger.resolve("child/1/c", Decision(event.removeprefix("operator: ")), writer=Party.PERSON)
         after = _child(ledger)
         old, new = (step.undo.state.value.upper() if step.undo is not None else "" for step in (before, after))
         return change(old, new, before.incidents, after.incidents)
 
     answers = [f"child reports {answer}" for answer in ANSWERS]
     people = [f"operator: {decision.value}" for decision in (Decision.RETRY, Decision.ACCEPT_LOSS)]
-    facts = ["the parent fails", *answers, "child reports COMPENSATED, outdated", *people]
-    return grid("event", CHILD_STATES, facts, cell)
+    events = ["the parent fails", *answers, "child reports COMPENSATED, outdated", *people]
+    return grid("event", CHILD_STATES, events, cell)
 
 
 # --- the breaker of a tool --------------------------------------------------------------------------------------------
 
-TERMS = config.BreakerConfig(failures=2, pause_ms=1_000, pause_cap_ms=60_000)
+CONFIG = config.BreakerConfig(failures=2, pause_ms=1_000, pause_cap_ms=60_000)
 BREAKERS = ("CLOSED", "CLOSED, one failed", "OPEN", "HALF-OPEN")
 
 
 def _breaker(state: str) -> circuit_breaker.Breaker:
     breaker = circuit_breaker.CLOSED
     for name in {"CLOSED": (), "CLOSED, one failed": ("a",)}.get(state, ("a", "b")):
-        breaker = circuit_breaker.after_failure(breaker, name, 1_000, 1_000, "no", TERMS)
+        breaker = circuit_breaker.after_failure(breaker, name, 1_000, 1_000, "no", CONFIG)
     return breaker
 
 
@@ -173,16 +173,16 @@ def _state(breaker: circuit_breaker.Breaker, now_ms: int) -> str:
 
 
 def breaker_grid() -> Grid:
-    def cell(state: str, fact: str) -> str:
+    def cell(state: str, event: str) -> str:
         now_ms = 2_500 if state == "HALF-OPEN" else 1_500
         before = _breaker(state)
-        match fact:
+        match event:
             case "an undo of another workflow failed":
-                after = circuit_breaker.after_failure(before, "z", now_ms, now_ms, "no", TERMS)
+                after = circuit_breaker.after_failure(before, "z", now_ms, now_ms, "no", CONFIG)
             case "an undo of the same workflow failed":
-                after = circuit_breaker.after_failure(before, "a", now_ms, now_ms, "no", TERMS)
+                after = circuit_breaker.after_failure(before, "a", now_ms, now_ms, "no", CONFIG)
             case "an undo that started before the breaker opened failed":
-                after = circuit_breaker.after_failure(before, "z", 900, now_ms, "no", TERMS)
+                after = circuit_breaker.after_failure(before, "z", 900, now_ms, "no", CONFIG)
             case "an undo succeeded":
                 after = circuit_breaker.after_success(before, now_ms)
             case "an operator resets the breaker":
@@ -192,7 +192,7 @@ def breaker_grid() -> Grid:
                 return "" if _state(before, now_ms) == state else _state(before, now_ms)
         return "" if _state(after, now_ms) == _state(before, now_ms) else _state(after, now_ms)
 
-    facts = (
+    events = (
         "an undo of another workflow failed",
         "an undo of the same workflow failed",
         "an undo that started before the breaker opened failed",
@@ -200,4 +200,4 @@ def breaker_grid() -> Grid:
         "an operator resets the breaker",
         "the pause ends",
     )
-    return grid("event", BREAKERS, facts, cell)
+    return grid("event", BREAKERS, events, cell)

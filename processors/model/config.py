@@ -41,7 +41,7 @@ class PartitionConfig:
     grace_ms: int = 3_600_000  # how long, in append time, a closed workflow accepts events that name no run
     held_longer_ms: int = 0  # extra time before eviction, because append times can go back after a leader change
     carry_after_ms: int | None = None  # when to snapshot an open workflow to the ledger; None: never
-    carry_again_ms: int = 60_000  # a snapshot that has not been read back by then is written again
+    snapshot_again_ms: int = 60_000  # a snapshot that has not been read back by then is written again
     retention_ms: int | None = None  # the ledger's, which no archived status record may outlast
     reported_retention_ms: int | None = None  # the same, if the broker has confirmed it; it limits agents' pauses
     source: str = "/amends/processor"

@@ -39,11 +39,11 @@ from amends.schemas.commands import (
     IncidentState,
     ProbeCommand,
     ResendCommand,
+    StatusRecord,
     UndoCommand,
-    WorkflowEcho,
 )
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Carry, Resolution, Timeout, WorkflowEvent
+from amends.schemas.facts import Resolution, Snapshot, Timeout, WorkflowEvent
 from amends.schemas.keys import archive_key, digest, incident_id, partition_copy_key
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.lookups import LOOKUP_KEY
@@ -72,7 +72,7 @@ class IncidentSignature(NamedTuple):
 class SentRecords:
     """What has been sent for one workflow. It is kept only in memory, because sending again is harmless."""
 
-    echo: StatusSignature | None = None
+    status: StatusSignature | None = None
     incidents: dict[tuple[str, str], IncidentSignature] = field(default_factory=dict)  # by kind and step id
     commands: dict[OutputName, int] = field(default_factory=dict)  # when to repeat each command
     dead: set[tuple[str, int]] = field(default_factory=set)  # dead letters, as (step id, incident version)
@@ -95,18 +95,18 @@ class Outbox:
     This depends on the settings, so it is stored separately from workflow state. That lets a processor that restarts
     with the lane configured close the incident.
     """
-    _emissions: list[OutputRecord] = field(default_factory=list)
+    _records: list[OutputRecord] = field(default_factory=list)
 
-    def add(self, emission: OutputRecord) -> None:
-        self._emissions.append(emission)
+    def add(self, output: OutputRecord) -> None:
+        self._records.append(output)
 
     def take(self) -> list[OutputRecord]:
-        taken, self._emissions = self._emissions, []
+        taken, self._records = self._records, []
         return taken
 
     def as_sent(self, workflow: Workflow) -> SentRecords:
         """Return what a restored workflow has certainly sent: the output, except commands, of checkpointed events."""
-        sent = SentRecords(echo=status_signature(workflow))
+        sent = SentRecords(status=status_signature(workflow))
         if workflow.header.undo_request.order is not None:
             sent.notices = undo_order.list_notices(workflow)
         parent_link = workflow.header.parent_link
@@ -160,21 +160,21 @@ class Outbox:
     def _publish_status(self, workflow: Workflow, sent: SentRecords, now_ms: int) -> None:
         header = workflow.header
         signature = status_signature(workflow)
-        if signature == sent.echo or header.phase is NOT_STARTED or header.superseded:
+        if signature == sent.status or header.phase is NOT_STARTED or header.superseded:
             return  # only the newest run of an id publishes its status
-        sent.echo = signature
+        sent.status = signature
         status = build_status_record(workflow, now_ms)
         retention_ms = self.config.reported_retention_ms
         if retention_ms is not None and not workflow.is_rolled_back and header.phase not in CLOSED_PHASES:
             status = replace(status, attributes={**status.attributes, RETENTION: str(retention_ms)})
         record = self._build(self.config.topics.workflows, status, header.workflow_id, now_ms, self.partition)
-        self._emissions += route_status(workflow, record, self.config)
+        self._records += route_status(workflow, record, self.config)
         if workflow.guest_shards and not status.open_undos:  # a query may be waiting for the end of the rollback
             workflow.guest_shards = frozenset()
         if header.chat.thread and self.config.status_shards:
             self._report_to_thread(header.chat.thread, status, now_ms)
 
-    def _report_to_thread(self, thread: str, status: WorkflowEcho, now_ms: int) -> None:
+    def _report_to_thread(self, thread: str, status: StatusRecord, now_ms: int) -> None:
         """Report a task to its thread. A sub-agent matters there only if its returned errors are being rechecked."""
         is_closed = status.phase in CLOSED_PHASES
         if status.parent_workflow_id and not (is_closed and UNCHANGED in status.attributes):
@@ -423,7 +423,7 @@ class Outbox:
 
     # --- eviction and snapshots -------------------------------------------------------------------------------------
 
-    def forget(self, workflow: Workflow, folded_to: int, now_ms: int) -> None:
+    def forget(self, workflow: Workflow, applied_to: int, now_ms: int) -> None:
         """Write the tombstone for an evicted workflow's status record, and close its `lane_missing` incidents.
 
         The tombstone carries the last applied offset, so that readers can recognise a stale one.
@@ -435,7 +435,7 @@ class Outbox:
             return
         headers = (
             ("amends-workflow-offset", str(header.started_offset).encode()),
-            ("amends-folded-to", str(folded_to).encode()),
+            ("amends-folded-to", str(applied_to).encode()),
         )
         key = header.workflow_id.encode()
         self.add(OutputRecord(self.config.topics.workflows, key, None, self.partition, headers))
@@ -449,7 +449,7 @@ class Outbox:
     def delete_archived_status(self, workflow_id: str) -> None:
         self.add(OutputRecord(self.config.topics.workflows, archive_key(workflow_id), None, self.partition, ()))
 
-    def start_carried(self, workflow: Workflow, now_ms: int) -> None:
+    def start_from_snapshot(self, workflow: Workflow, now_ms: int) -> None:
         """Close a workflow's `start_gone` incident, because a snapshot of it was found."""
         header = workflow.header
         reason = "the ledger no longer holds its start; its state was restored from a snapshot"
@@ -459,10 +459,10 @@ class Outbox:
         name = incident_id(header.workflow_id, header.started_offset, "start_gone", "")
         self._incident(workflow, None, incident, name, now_ms)
 
-    def carry(self, carry: Carry, key: str = "") -> OutputRecord:
+    def snapshot_record(self, snapshot: Snapshot, key: str = "") -> OutputRecord:
         """Return the ledger record for one part of a snapshot, without queueing it."""
         return self._build(
-            self.config.topics.ledger, carry, key or carry.workflow_id, carry.timestamp_ms, self.partition
+            self.config.topics.ledger, snapshot, key or snapshot.workflow_id, snapshot.timestamp_ms, self.partition
         )
 
     # --- writing ----------------------------------------------------------------------------------------------------

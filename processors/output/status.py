@@ -1,4 +1,4 @@
-"""Build a workflow's status record (`WorkflowEcho`), which its agent reads, from state alone."""
+"""Build a workflow's status record, which its agent reads, from state alone."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from amends.processors.transitions import approvals, child_side
 from amends.processors.transitions.undo_requests import is_being_checked
 from amends.schemas.attributes.chats import NO_EFFECTS, ROLLED_BACK_AT
 from amends.schemas.attributes.workflows import UNDONE_STEPS
-from amends.schemas.commands import EndedEpoch, Phase, Resumption, ToldApproval, ToldStep, WorkflowEcho
+from amends.schemas.commands import ApprovalReport, EndedEpoch, Phase, Resumption, StatusRecord, ToldStep
 from amends.schemas.facts import Origin
 
 STEPS_MAX = 200
 """How many steps a status record lists after a rollback."""
 
 StatusSignature = tuple[
-    Phase, int, int, int, int, bool, bool, int, int, tuple[ToldApproval, ...], frozenset[int], dict[str, str] | None
+    Phase, int, int, int, int, bool, bool, int, int, tuple[ApprovalReport, ...], frozenset[int], dict[str, str] | None
 ]
 """The properties of a status record that cause it to be published again when they change."""
 
@@ -64,7 +64,7 @@ def status_signature(workflow: Workflow) -> StatusSignature:
     )
 
 
-def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = False) -> WorkflowEcho:
+def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = False) -> StatusRecord:
     """Build the workflow's current status record."""
     header = workflow.header
     goes_on = bool(header.rollbacks) and not workflow.is_rolled_back
@@ -86,7 +86,7 @@ def build_status_record(workflow: Workflow, now_ms: int, *, is_lookup: bool = Fa
     all_incidents = workflow.list_open_incidents()
     # A job's next run would wait for an incident that is counted here.
     incidents = [each for step, each in all_incidents if step is not None or each.kind != own_tables.KIND]
-    return WorkflowEcho(
+    return StatusRecord(
         workflow_id=header.workflow_id,
         workflow_offset=header.started_offset,
         epoch=header.epoch,

@@ -51,8 +51,8 @@ def find_overtaking_steps(workflow: Workflow, down_tools: Collection[str], now_m
         is_free = not any(_must_follow(workflow, step, later, is_failing=is_failing) for later in passed)
         if is_free and passed and order.held_by(number):
             overtaking.append(step)
-        told_wait_ms = step.outage.requested_wait_ms if workflow.header.rules >= RULES_OF_1_0 else 0
-        is_stalled = is_down or 0 < step.outage.overdue_at_ms <= now_ms + told_wait_ms
+        requested_wait_ms = step.outage.requested_wait_ms if workflow.header.rules >= RULES_OF_1_0 else 0
+        is_stalled = is_down or 0 < step.outage.overdue_at_ms <= now_ms + requested_wait_ms
         if (is_free and not is_stalled) or step.child is not None or workflow.halts_around(step):
             break
         passed += [step, *covered]

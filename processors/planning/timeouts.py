@@ -87,7 +87,7 @@ def put_off(workflow: Workflow, timer: ArmedTimer, at_ms: int) -> bool:
     """
     kind, armed_offset, step_id, *_ = timer.name
     ends_wait_for_retry = kind is TimeoutKind.UNDO and armed_offset == NOWHERE
-    is_scheduled = kind is TimeoutKind.LADDER or ends_wait_for_retry
+    is_scheduled = kind is TimeoutKind.RECONCILIATION or ends_wait_for_retry
     if step_id is None or not is_scheduled:
         return False
     return workflow.reconciliations.put_off(workflow.by_id[step_id], at_ms)
@@ -221,5 +221,5 @@ def _reconciliation_timer(workflow: Workflow, step: Step, now_ms: int) -> ArmedT
     # A probe or a re-send ends with a compensator's event, and so needs no timer.
     if stage.stage not in (ReconciliationStage.UNDO, ReconciliationStage.INCIDENT):
         return None
-    name = (TimeoutKind.LADDER, last_end_offset(step), step.step_id, None, None, None)
+    name = (TimeoutKind.RECONCILIATION, last_end_offset(step), step.step_id, None, None, None)
     return ArmedTimer(stage.at_ms, RECONCILIATION_LEASE_MS, name, header.epoch)

@@ -27,7 +27,7 @@ are at least 100 ms apart.
 AUTHORIZATION_ERROR_CODES = frozenset({"TOPIC_AUTHORIZATION_FAILED", "CLUSTER_AUTHORIZATION_FAILED"})
 
 
-class EmissionLostError(Exception):
+class OutputLostError(Exception):
     """An output record was not acknowledged. The state machine counts it as sent, so it must be restored."""
 
 
@@ -50,20 +50,20 @@ class Emitter:
         self.unconfirmed = 0
         self.emitted = 0
 
-    def send(self, owned: OwnedPartition, emissions: list[tuple[int, OutputRecord]]) -> None:
+    def send(self, owned: OwnedPartition, outputs: list[tuple[int, OutputRecord]]) -> None:
         """Queue a partition's numbered output records. Never blocks."""
-        for number, emission in emissions:
-            large = is_large(emission.key, emission.value, emission.headers)
+        for number, output in outputs:
+            large = is_large(output.key, output.value, output.headers)
             (self._large if large else self._publisher).send(
-                emission.topic,
-                key=emission.key,
-                value=emission.value,
-                partition=emission.partition,
-                headers=emission.headers,
+                output.topic,
+                key=output.key,
+                value=output.value,
+                partition=output.partition,
+                headers=output.headers,
                 on_done=partial(self._on_delivery, owned, number),
             )
-        self.unconfirmed += len(emissions)
-        self.emitted += len(emissions)
+        self.unconfirmed += len(outputs)
+        self.emitted += len(outputs)
 
     def confirm(self, is_held: Callable[[OwnedPartition], bool]) -> None:
         """Pass the acknowledgements received since the last call to their partitions.
@@ -72,7 +72,7 @@ class Emitter:
             is_held: Returns whether a partition is still owned. Failures of dropped partitions are ignored.
 
         Raises:
-            EmissionLostError: A record was not acknowledged in time. Its partition must restart from its checkpoint.
+            OutputLostError: A record was not acknowledged in time. Its partition must restart from its checkpoint.
             EngineError: Kafka rejected a record permanently, or an ACL is missing.
         """
         while self._answers:
@@ -108,4 +108,4 @@ def _lost(partition: int, answer: WriteError) -> Exception:
             f"this processor may not write an output record of ledger partition {partition}: {answer}. Grant the ACLs "
             "that `amends acls` prints. Nothing is lost: the event is applied again after a restart"
         )
-    return EmissionLostError(f"an output record of ledger partition {partition} was not acknowledged: {answer}")
+    return OutputLostError(f"an output record of ledger partition {partition} was not acknowledged: {answer}")

@@ -13,8 +13,8 @@ engine does only the I/O around it. Every engine guarantees the following, even 
 4. **State and offset are committed atomically.** After a crash, the state machine gets exactly the state of the last
    checkpoint, followed by the later events.
 5. **Replays run in the background.** For an event of an evicted workflow, the state machine requests a ledger range
-   (`refolding`). The engine reads it with a second consumer, one range per partition at a time, hands it back
-   (`refolded`) and sends the resulting output. Other keys are processed meanwhile. Pending replays are part of the
+   (`next_replay`). The engine reads it with a second consumer, one range per partition at a time, hands it back
+   (`finish_replay`) and sends the resulting output. Other keys are processed meanwhile. Pending replays are part of the
    state, so a new owner requests the range again.
 6. **Time comes from the ledger.** The state machine is given a time only when every event appended before it has been
    applied, so timers can be late but never early. A busy partition does not delay its timers.
@@ -119,7 +119,7 @@ class PartitionStateMachine(Protocol):
     """
 
     @property
-    def folded_to(self) -> int:
+    def applied_to(self) -> int:
         """Offset of the last record applied, or -1."""
         ...
 
@@ -134,8 +134,8 @@ class PartitionStateMachine(Protocol):
         """
         ...
 
-    def restored(self, folded_to: int, /) -> None:
-        """Finish the restore and rebuild the timers. The restored state includes the events up to `folded_to`."""
+    def restored(self, applied_to: int, /) -> None:
+        """Finish the restore and rebuild the timers. The restored state includes the events up to `applied_to`."""
         ...
 
     def apply_record(self, record: LedgerRecord, /) -> None:
@@ -146,19 +146,19 @@ class PartitionStateMachine(Protocol):
         """Return the records to send now. Each is returned once, and again when its repeat is due."""
         ...
 
-    def timeouts(self, folded_time_ms: int, /) -> Sequence[OutputRecord]:
-        """Return the Timeouts and snapshots to write. All events appended before `folded_time_ms` have been applied."""
+    def timeouts(self, applied_time_ms: int, /) -> Sequence[OutputRecord]:
+        """Return the Timeouts and snapshots to write. All events appended before `applied_time_ms` are applied."""
         ...
 
     def next_due_ms(self) -> int | None:
-        """Return when `outputs`, `timeouts` or `refolding` may next have work without a new event, or None if never."""
+        """Return when `outputs`, `timeouts` or `next_replay` may next have work without a new event, if ever."""
         ...
 
-    def refolding(self) -> ReplayRange | None:
+    def next_replay(self) -> ReplayRange | None:
         """Return the next range to replay, or None if none is needed or one is being read."""
         ...
 
-    def refolded(self, stretch: Any, /) -> None:
+    def finish_replay(self, stretch: Any, /) -> None:
         """Accept a fully read range. This may change the state and produce output."""
         ...
 

@@ -19,9 +19,9 @@ class LedgerReplacedError(LedgerHoleError):
 
 
 def require_known_ledger(
-    kafka: KafkaSettings, engine: str, partitions: Collection[int], refold: Collection[int]
+    kafka: KafkaSettings, engine: str, partitions: Collection[int], rebuild: Collection[int]
 ) -> None:
-    """Check the partitions of a takeover. The state of those in `refold` is not compared, because it is discarded.
+    """Check the partitions of a takeover. The state of those in `rebuild` is not compared, because it is discarded.
 
     Raises:
         LedgerReplacedError: The offsets are not the known ones.
@@ -35,7 +35,7 @@ def require_known_ledger(
             check.require_own_offsets(partitions)
             check.require_same_partitions(kafka.topics.changelog(engine), find_state_references)
             advice = ". To discard the state and rebuild it from this ledger, start once with --refold"
-            kept = [partition for partition in partitions if partition not in refold]
+            kept = [partition for partition in partitions if partition not in rebuild]
             check.require_described_by(kafka.topics.changelog(engine), kept, find_state_references)
     except LedgerReplaced as replaced:
         raise LedgerReplacedError(f"{replaced}{advice}") from replaced

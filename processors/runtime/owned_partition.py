@@ -48,7 +48,7 @@ class PendingCheckpoint:
 
     changes: dict[bytes, bytes | None]
     next_offset: int
-    emissions_before: int  # output records with a lower number must be acknowledged before the commit
+    outputs_before: int  # output records with a lower number must be acknowledged before the commit
     incidents: Sequence[OutputRecord]  # to commit with it
 
 
@@ -76,7 +76,7 @@ class OwnedPartition:
         "_released",
         "_unconfirmed",
         "_unkept",
-        "folded_time_ms",
+        "applied_time_ms",
         "incidents",
         "next_offset",
         "partition",
@@ -95,7 +95,7 @@ class OwnedPartition:
         self.partition = partition
         self.state_machine = state_machine
         self.next_offset = next_offset
-        self.folded_time_ms = -1
+        self.applied_time_ms = -1
         self.incidents: list[OutputRecord] = []
         """The incident records that wait for the next checkpoint, in order."""
         self._incidents_topic = incidents_topic
@@ -128,26 +128,26 @@ class OwnedPartition:
         self.state_machine.apply_record(record)
         self._due_is_known = False
         self.next_offset = offset + 1
-        if at_ms > self.folded_time_ms or at_ms < self._appended_at_ms - CLOCK_JUMP_MS:
-            self.folded_time_ms = at_ms
+        if at_ms > self.applied_time_ms or at_ms < self._appended_at_ms - CLOCK_JUMP_MS:
+            self.applied_time_ms = at_ms
         self._appended_at_ms = at_ms
         return True
 
     def saw_time(self, time_ms: int) -> None:
         """Advance ledger time: every event appended before `time_ms` has been applied. Only `take` moves it back."""
-        self.folded_time_ms = max(self.folded_time_ms, time_ms)
+        self.applied_time_ms = max(self.applied_time_ms, time_ms)
 
-    def refolded(self, stretch: ReplayRange) -> None:
+    def finish_replay(self, stretch: ReplayRange) -> None:
         """Hand a fully read replay range back to the state machine."""
-        self.state_machine.refolded(stretch)
+        self.state_machine.finish_replay(stretch)
         self._due_is_known = False
         self._changed = True
 
-    def refolding(self) -> ReplayRange | None:
-        """Return the next range that the state machine needs replayed, if any. Hand it back with `refolded`."""
+    def next_replay(self) -> ReplayRange | None:
+        """Return the next range that the state machine needs replayed, if any. Hand it back with `finish_replay`."""
         if self._due_at_ms == 0:  # 0 means that a replay is queued
             self._due_is_known = False
-        return self.state_machine.refolding()
+        return self.state_machine.next_replay()
 
     # --- output -----------------------------------------------------------------------------------------------------
 
@@ -163,11 +163,11 @@ class OwnedPartition:
             self._due_is_known = True
         return self._due_at_ms
 
-    def emissions(self, now_ms: int, *, timers: bool) -> list[tuple[int, OutputRecord]]:
+    def take_outputs(self, now_ms: int, *, timers: bool) -> list[tuple[int, OutputRecord]]:
         """Return the records to send now, each with a number for `confirm`. With `timers`, include due Timeouts."""
-        if timers and self.folded_time_ms >= 0:
+        if timers and self.applied_time_ms >= 0:
             found: Sequence[OutputRecord] = (
-                *self.state_machine.timeouts(self.folded_time_ms),
+                *self.state_machine.timeouts(self.applied_time_ms),
                 *self.state_machine.outputs(now_ms),
             )
         else:
@@ -187,11 +187,11 @@ class OwnedPartition:
         return released + self._number(self._held.sift(to_send, now_ms))
 
     def release(self) -> None:
-        """Have the next `emissions` return the records that are being held back."""
+        """Have the next `take_outputs` return the records that are being held back."""
         self._released += self._number(self._held.take())
 
     def has_held_output(self, now_ms: int) -> bool:
-        """Return whether `emissions` would return records that were held back."""
+        """Return whether `take_outputs` would return records that were held back."""
         return bool(self._released) or self._held.is_due(now_ms)
 
     def _number(self, records: list[OutputRecord]) -> list[tuple[int, OutputRecord]]:
@@ -235,7 +235,7 @@ class OwnedPartition:
     def may_keep(self, cut: PendingCheckpoint) -> bool:
         """Return whether all output sent before the checkpoint has been acknowledged."""
         first = next(iter(self._unconfirmed), None)
-        return first is None or first >= cut.emissions_before
+        return first is None or first >= cut.outputs_before
 
     def kept(self, cut: PendingCheckpoint) -> None:
         """Record that the checkpoint was committed."""

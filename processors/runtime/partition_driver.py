@@ -80,8 +80,8 @@ class PartitionDriver:
 
     def send(self, owned: OwnedPartition) -> None:
         """Send the output of the events applied so far."""
-        if emissions := owned.emissions(wall_ms(), timers=False):
-            self._emitter.send(owned, emissions)
+        if outputs := owned.take_outputs(wall_ms(), timers=False):
+            self._emitter.send(owned, outputs)
 
     def send_held(self, *, at_once: bool = False) -> None:
         """Send the output that has been held back for long enough or, with `at_once`, all of it."""
@@ -114,10 +114,10 @@ class PartitionDriver:
     def apply_again(self) -> None:
         """Hand finished replays back to their partitions, and start the requested ones."""
         for owned, read in self._replay_reader.take():
-            owned.refolded(read)
+            owned.finish_replay(read)
             self.send(owned)
         for owned in self._held:
-            stretch = owned.refolding()
+            stretch = owned.next_replay()
             if stretch is not None:
                 self._replay_reader.want(owned, stretch)
 
@@ -137,7 +137,7 @@ class PartitionDriver:
             end = ends.get(each.owned.partition)
             if end is not None and end.offset == owned.next_offset:
                 owned.saw_time(end.observed_at_ms)
-            self._emitter.send(owned, owned.emissions(at_ms, timers=True))
+            self._emitter.send(owned, owned.take_outputs(at_ms, timers=True))
             each.look_again_at_ms = at_ms + (TIMER_RECHECK_MS if ends else TIMER_RETRY_MS)
 
     def close(self) -> None:

@@ -54,7 +54,7 @@ def first_offset(partition: int, kept: int | None, begins: int, ends: int) -> in
 def scan_for_snapshots(
     reader: PartitionReader,
     ledger: str,
-    folds: Mapping[int, PartitionStateMachine],
+    state_machines: Mapping[int, PartitionStateMachine],
     begins: Mapping[int, int],
     progressed: Callable[[int], bool],
 ) -> None:
@@ -70,13 +70,13 @@ def scan_for_snapshots(
         InterruptedTakeoverError: `progressed` returned False.
         KafkaFault: A broker request failed. The recovery can be retried.
     """
-    truncated = [partition for partition in folds if begins[partition] > 0]
+    truncated = [partition for partition in state_machines if begins[partition] > 0]
     if not truncated:
         return
     ends = reader.ends(ledger, truncated)
     for records in reader.read({tp: begins[tp.partition] for tp in ends}, ends):
         for record in records:
-            folds[record.partition].recall(record)
+            state_machines[record.partition].recall(record)
         if not progressed(len(records)):
             raise InterruptedTakeoverError
 

@@ -77,8 +77,8 @@ class ScreenedPartition:
         self._is_dirty = self._has_lookups = False
 
     @property
-    def folded_to(self) -> int:
-        return self._inner.folded_to
+    def applied_to(self) -> int:
+        return self._inner.applied_to
 
     def restore(self, key: bytes, value: bytes | None) -> None:
         if key == INCIDENT_KEY:
@@ -93,15 +93,15 @@ class ScreenedPartition:
     def recall(self, record: LedgerRecord) -> None:
         self._inner.recall(_screened(record, self._new_screen(self._number)))
 
-    def restored(self, folded_to: int) -> None:
+    def restored(self, applied_to: int) -> None:
         self._screen.used = dict(sorted(self._screen.used.items(), key=lambda item: item[1]))
         self._stored = set(self._screen.used)
         self._is_published = self._incident is None  # the last owner may have held an update back
-        self._inner.restored(folded_to)
+        self._inner.restored(applied_to)
 
     def apply_record(self, record: LedgerRecord) -> None:
         event = read_decision(record.value, record)
-        if event is not None and record.offset > self._inner.folded_to:
+        if event is not None and record.offset > self._inner.applied_to:
             self._is_dirty = True
             if why := self._screen.why_ignored(event, record):
                 self._report(event, self._number, record.offset, why)
@@ -175,8 +175,8 @@ class ScreenedPartition:
             return output
         return replace(output, headers=[*output.headers, (TRUST, self._screen.trust().fingerprint.encode())])
 
-    def timeouts(self, folded_time_ms: int) -> Sequence[OutputRecord]:
-        return self._inner.timeouts(folded_time_ms)
+    def timeouts(self, applied_time_ms: int) -> Sequence[OutputRecord]:
+        return self._inner.timeouts(applied_time_ms)
 
     def next_due_ms(self) -> int | None:
         due_ms = self._inner.next_due_ms()
@@ -184,16 +184,16 @@ class ScreenedPartition:
             return due_ms
         return self._update_at_ms if due_ms is None else min(due_ms, self._update_at_ms)
 
-    def refolding(self) -> ScreenedPass | None:
-        replay = self._inner.refolding()
+    def next_replay(self) -> ScreenedPass | None:
+        replay = self._inner.next_replay()
         if replay is None:
             return None
         screen = self._new_screen(self._number)  # the pass runs in another thread, and may start after an original
         screen.used.update(self._screen.used)
         return ScreenedPass(replay, screen)
 
-    def refolded(self, stretch: ScreenedPass) -> None:
-        self._inner.refolded(stretch.inner)
+    def finish_replay(self, stretch: ScreenedPass) -> None:
+        self._inner.finish_replay(stretch.inner)
 
     def close(self) -> None:
         self._inner.close()

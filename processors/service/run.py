@@ -54,7 +54,7 @@ class NoFaustError(EngineError):
     exit_code = 78
 
 
-def run(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = False, accept_loss: bool = False) -> None:
+def run(kafka: KafkaSettings, settings: ProcessorSettings, *, rebuild: bool = False, accept_loss: bool = False) -> None:
     """Run a processor in the main thread until SIGTERM or SIGINT.
 
     Raises:
@@ -63,13 +63,13 @@ def run(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = Fal
     """
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     if settings.engine == FAUST:
-        app = faust_app(kafka, settings, refold=refold, accept_loss=accept_loss)
+        app = faust_app(kafka, settings, rebuild=rebuild, accept_loss=accept_loss)
         app.Worker(loglevel=logging.getLogger().level or logging.INFO, **faust_log_options()).execute_from_commandline()
     shards = WritableShards(kafka)
     retention = _retention_reader(kafka)
     factory = state_machine_factory(kafka, settings, shards, retention)
-    _check(kafka, settings, shards, retention, refold=refold, accept_loss=accept_loss)
-    engine = TransactionalEngine(kafka, settings, factory, refold=refold)
+    _check(kafka, settings, shards, retention, rebuild=rebuild, accept_loss=accept_loss)
+    engine = TransactionalEngine(kafka, settings, factory, rebuild=rebuild)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: engine.stop())
     watch = watchdog(kafka, settings, lambda: engine.progress)
@@ -89,7 +89,7 @@ def run(kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = Fal
 
 
 def faust_app(
-    kafka: KafkaSettings, settings: ProcessorSettings, *, refold: bool = False, accept_loss: bool = False
+    kafka: KafkaSettings, settings: ProcessorSettings, *, rebuild: bool = False, accept_loss: bool = False
 ) -> ProcessorApp:
     """Return the processor's Faust app. It opens no connections until a worker starts it.
 
@@ -110,8 +110,8 @@ def faust_app(
         kafka,
         settings,
         state_machine_factory(kafka, settings, shards, retention),
-        refold=refold,
-        before_start=lambda: _check(kafka, settings, shards, retention, refold=refold, accept_loss=accept_loss),
+        rebuild=rebuild,
+        before_start=lambda: _check(kafka, settings, shards, retention, rebuild=rebuild, accept_loss=accept_loss),
     )
 
 
@@ -151,11 +151,11 @@ def _check(
     shards: Callable[[], int],
     retention: Callable[[], int | None],
     *,
-    refold: bool,
+    rebuild: bool,
     accept_loss: bool,
 ) -> None:
     check_start(
-        kafka, refold=refold, accept_loss=accept_loss, engine=settings.engine, application_id=settings.application_id
+        kafka, rebuild=rebuild, accept_loss=accept_loss, engine=settings.engine, application_id=settings.application_id
     )
     with contextlib.suppress(KafkaFault):  # a takeover asks again
         shards()  # warns now if the status topic cannot be used
@@ -178,7 +178,7 @@ def state_machine_factory(
         keyring = load_keyring(kafka)
     except SettingsWrong as wrong:
         raise SettingsRefusedError(str(wrong)) from wrong
-    terms = PartitionConfig(
+    partition_config = PartitionConfig(
         topics=kafka.topics,
         lanes=frozenset(kafka.lanes),
         command_repeat_ms=settings.command_repeat_ms,
@@ -205,7 +205,7 @@ def state_machine_factory(
         shards = status_shards()
         actual_ms = actual_retention_ms()
         return replace(
-            terms,
+            partition_config,
             status_shards=shards,
             retention_ms=max(kafka.ledger_retention_ms, actual_ms or 0),
             reported_retention_ms=actual_ms,

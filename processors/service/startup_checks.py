@@ -66,19 +66,19 @@ def _check_trust_file(kafka: KafkaSettings) -> None:
 def check_start(
     kafka: KafkaSettings,
     *,
-    refold: bool,
+    rebuild: bool,
     accept_loss: bool = False,
     application_id: str = "amends-processor",
     engine: str = TRANSACTIONS,
 ) -> None:
-    """Check that a processor may start. With `refold`, also mark the other engine's state as abandoned.
+    """Check that a processor may start. With `rebuild`, also mark the other engine's state as abandoned.
 
     Raises:
         RightMissingError: Kafka rejected the credentials, or an ACL is missing.
         TopicsRefusedError: Topics are missing, misconfigured or may not be described.
         ApplicationIdError: Processors of another ledger use this application id.
         TwoEnginesError: Processors of the other engine are running.
-        OtherEngineError: The other engine processed this ledger last, and `refold` is false.
+        OtherEngineError: The other engine processed this ledger last, and `rebuild` is false.
         RefoldLosesError: The rebuild would lose an open workflow, and `accept_loss` is false.
         SettingsRefusedError: The trust file belongs to another cluster.
         BrokerAwayError: No broker answered.
@@ -88,7 +88,7 @@ def check_start(
         require_topics(kafka, rights, engine)
         _check_trust_file(kafka)
         check_group_members(kafka, engine, application_id)
-        if not refold:
+        if not rebuild:
             check_state_is_current(kafka, engine)
             return
         require_other_changelog_readable(kafka, engine, application_id)

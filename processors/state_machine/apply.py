@@ -35,7 +35,7 @@ from amends.schemas._record import replace
 from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -78,7 +78,7 @@ class EventApplier:
         self.slots = slots
         self.contracts = contracts
         self.idle_gaps = idle_gaps
-        self._terms = config
+        self._config = config
         self._admission = admission
         self._lanes = lanes
         self.dead: list[tuple[LedgerRecord, str]] = []
@@ -90,7 +90,7 @@ class EventApplier:
         self.refused: Set[int] = frozenset()
         """Offsets of rejected STARTEDs, and of their heartbeats, where the run that caused the rejection is gone."""
 
-    def apply_record(self, record: LedgerRecord, event: Fact | None = None) -> Slot | Unrouted | None:
+    def apply_record(self, record: LedgerRecord, event: LedgerEvent | None = None) -> Slot | Unrouted | None:
         """Apply a record and return the run that it changed. Pass its `event` if it has been decoded already.
 
         Returns a `Unrouted` if the record belongs to no loaded run, and None if nothing is left to do with it.
@@ -101,7 +101,7 @@ class EventApplier:
             return self._handle_unreadable(record, str(error))
         key = record.key or b""
         offset = record.offset
-        found = route_event(self.slots, key, event, offset, record.appended_at_ms, self._terms.grace_ms)
+        found = route_event(self.slots, key, event, offset, record.appended_at_ms, self._config.grace_ms)
         if not isinstance(found, Slot):
             if offset in self.refused:
                 return None if found in (_NEW, Unrouted.NOBODY) else found
@@ -147,7 +147,7 @@ class EventApplier:
             self._apply_to_run(slot, event, record)
         return slot
 
-    def apply_decoded(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
+    def apply_decoded(self, slot: Slot, event: LedgerEvent, record: LedgerRecord) -> None:
         """Apply an event that the caller has decoded and knows to belong to this run."""
         self._apply_to_run(slot, event, record)
 
@@ -159,7 +159,7 @@ class EventApplier:
         redriven after a later one: the child continues under the later STARTED.
         """
         workflow = self.slots.hot(slot)
-        late = child_side.is_late(event, record.appended_at_ms, self._terms.grace_ms)
+        late = child_side.is_late(event, record.appended_at_ms, self._config.grace_ms)
         parent_link = workflow.header.parent_link
         late = late and not child_side.is_known(parent_link, event)
         outrun = original_offset(record) is not None and child_side.is_outrun(parent_link, event)
@@ -188,7 +188,7 @@ class EventApplier:
             workflow.update_replay(superseded_offset=offset)
             self.touched.append(before)
 
-    def _apply_to_run(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
+    def _apply_to_run(self, slot: Slot, event: LedgerEvent, record: LedgerRecord) -> None:
         workflow = slot.workflow or self.slots.hot(slot)
         before = workflow.header
         steps = _NO_STEPS
@@ -206,7 +206,7 @@ class EventApplier:
                 original = original_offset(record)
                 event = event if original is None else parent_side.redriven(event, original)
             if type(event) is Resolution and event.probe_number is not None:
-                later_runs = find_later_runs(self.slots, slot, record.appended_at_ms, self._terms.grace_ms)
+                later_runs = find_later_runs(self.slots, slot, record.appended_at_ms, self._config.grace_ms)
                 event = discount_later_runs(workflow, event, later_runs)
             concerns_lanes = type(event) is Resolution and event.writer is _COMPENSATOR
             if isinstance(event, (WorkflowEvent, Resolution)) and event.writer is _PERSON:
@@ -230,7 +230,13 @@ class EventApplier:
             self._resolve_redrive(record)
 
     def _report_undo_outcome(
-        self, admission: UndoOutcomeListener, slot: Slot, workflow: Workflow, before: Step, event: Fact, at_ms: int
+        self,
+        admission: UndoOutcomeListener,
+        slot: Slot,
+        workflow: Workflow,
+        before: Step,
+        event: LedgerEvent,
+        at_ms: int,
     ) -> None:
         after = workflow.steps[before.number]
         if type(event) is not Resolution:
@@ -256,7 +262,7 @@ class EventApplier:
         if key is None or not is_workflow_key(key):
             self.nobodys.append((record, reason))
             return None
-        found = route_unreadable(self.slots, key, record.offset, record.appended_at_ms, self._terms.grace_ms)
+        found = route_unreadable(self.slots, key, record.offset, record.appended_at_ms, self._config.grace_ms)
         if isinstance(found, Slot):
             reducer.apply_unreadable(self.slots.hot(found), record.offset, record.appended_at_ms, reason)
         return found
@@ -282,7 +288,7 @@ class EventApplier:
         workflow.with_incident("poisoned", reason, record.offset, record.appended_at_ms)
 
 
-def _steps_with_affected_undos(workflow: Workflow, event: Fact) -> Sequence[Step]:
+def _steps_with_affected_undos(workflow: Workflow, event: LedgerEvent) -> Sequence[Step]:
     """Return the steps whose undo this event may end or retry, as they are before the event."""
     if isinstance(event, UndoEvent):
         step = None if event.status is _UNDO_STARTED else workflow.find(event.step_id)

@@ -6,12 +6,22 @@ from amends.processors.model.messages import LedgerRecord
 from amends.processors.store import changelog
 from amends.processors.store.snapshots import has_valid_parts
 from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL
-from amends.schemas.facts import Carry, Decision, Fact, Party, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
+from amends.schemas.facts import (
+    Decision,
+    LedgerEvent,
+    Party,
+    Resolution,
+    Snapshot,
+    StepEvent,
+    Timeout,
+    UndoEvent,
+    WorkflowEvent,
+)
 from amends.schemas.keys import breaker_reset_key
 from amends.schemas.payload.codec import RESULT_BYTES_MAX
 from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord, decode
 
-_EVENT_TYPES = (StepEvent, UndoEvent, WorkflowEvent, Resolution, Timeout, Carry)
+_EVENT_TYPES = (StepEvent, UndoEvent, WorkflowEvent, Resolution, Timeout, Snapshot)
 ORIGINAL_OFFSET_HEADER = "amends-original-offset"
 ARGUMENTS_BYTES_MAX = 16_384
 KEY_BYTES_MAX = 4_096
@@ -22,7 +32,7 @@ NAME_CHARACTERS_MAX = 4_096
 """Maximum length of a step id, attempt name, owner or traceparent."""
 
 
-def read_event(record: LedgerRecord) -> Fact:
+def read_event(record: LedgerRecord) -> LedgerEvent:
     """Return the event in a ledger record.
 
     Raises:
@@ -39,7 +49,7 @@ def read_event(record: LedgerRecord) -> Fact:
         raise UnreadableRecord("the record's key differs from the event's workflow id")
     if record.value is not None and len(record.value) > NAME_CHARACTERS_MAX:
         _check_names(found)
-    if type(found) is Carry and not has_valid_parts(found):
+    if type(found) is Snapshot and not has_valid_parts(found):
         raise UnreadableRecord("the snapshot's part numbers are not numbers")
     if (type(found) is StepEvent or type(found) is Resolution) and found.undo_arguments is not None:
         is_edit = type(found) is Resolution and found.decision is Decision.EDIT_ARGS
@@ -77,7 +87,7 @@ def _may_be_workflow_key(key: bytes) -> bool:
     return 0 not in key or not (key.startswith(changelog.SEPARATOR) or changelog.SEPARATOR * 2 in key)
 
 
-def _check_names(event: Fact) -> None:
+def _check_names(event: LedgerEvent) -> None:
     """Reject names so long that the workflow's output would not fit into a record."""
     for name in ("step_id", "attempt", "owner", "traceparent"):
         text = getattr(event, name, None)

@@ -27,10 +27,10 @@ from amends.schemas.attributes.workflows import BLOCKED
 from amends.schemas.commands import Incident
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import (
-    Carry,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     Timeout,
     UndoEvent,
@@ -71,12 +71,12 @@ class LaneControl:
 
     def recall(self, record: LedgerRecord) -> None:
         """Scan one record of a truncated ledger for the snapshot of a pause."""
-        if record.key == PAUSE_SNAPSHOT_KEY and isinstance(found := _decoded(record), Carry):
+        if record.key == PAUSE_SNAPSHOT_KEY and isinstance(found := _decoded(record), Snapshot):
             self.pauses.recall(found)
 
-    def restored(self, folded_to: int) -> None:
+    def restored(self, applied_to: int) -> None:
         self.incidents.unsent += self.incidents.list_open()  # compaction may have removed a record that had no copy
-        self.pauses.restored(folded_to)
+        self.pauses.restored(applied_to)
         self.unserved.restored(self._runs())
         self._unreadable.restored()
         self.checks.restored()
@@ -85,7 +85,7 @@ class LaneControl:
         """Apply a record whose key is no workflow id, and return whether it is one of the records handled here."""
         event = _decoded(record)
         key = record.key
-        if isinstance(event, Carry) and key == PAUSE_SNAPSHOT_KEY:
+        if isinstance(event, Snapshot) and key == PAUSE_SNAPSHOT_KEY:
             self.pauses.snapshot_written(event, record.appended_at_ms)
             return True
         if not isinstance(event, Resolution):
@@ -146,7 +146,7 @@ class LaneControl:
         )
         self._outbox.add(self._outbox.ledger_record(refusal, at_ms))
 
-    def observe(self, slot: Slot, event: Fact, record: LedgerRecord) -> None:
+    def observe(self, slot: Slot, event: LedgerEvent, record: LedgerRecord) -> None:
         """Note a Timeout or a compensator's event that has been applied to a run."""
         if type(event) is Timeout:
             if UNSERVED in event.attributes:
@@ -220,17 +220,19 @@ class LaneControl:
             self._outbox.tell_shared(incident, now_ms)
         self.incidents.unsent.clear()
 
-    def timeouts(self, folded_to: int, now_ms: int) -> Iterator[OutputRecord]:
+    def timeouts(self, applied_to: int, now_ms: int) -> Iterator[OutputRecord]:
         """Yield the ledger records that are due: proposals of `lane_unserved` incidents, and snapshots of pauses."""
         self.checks.forget(now_ms)
-        for timeout in self.unserved.proposals(folded_to, now_ms):
+        for timeout in self.unserved.proposals(applied_to, now_ms):
             yield self._outbox.ledger_record(timeout, now_ms)
-        for carry in self.pauses.snapshots(folded_to, now_ms):
-            yield self._outbox.carry(carry, PAUSE_SNAPSHOT_KEY.decode())
+        for snapshot in self.pauses.snapshots(applied_to, now_ms):
+            yield self._outbox.snapshot_record(snapshot, PAUSE_SNAPSHOT_KEY.decode())
 
     def _runs(self) -> Iterator[tuple[Slot, Workflow]]:
         """Yield the decoded runs. Every run that may need a command is one."""
-        return ((slot, slot.workflow) for slot in self._slots if slot.workflow is not None and slot.parked is None)
+        return (
+            (slot, slot.workflow) for slot in self._slots if slot.workflow is not None and slot.pending_replay is None
+        )
 
 
 def _decoded(record: LedgerRecord) -> object:

@@ -74,14 +74,14 @@ class Lookups:
             self.pending.append((lookup, at_ms))
         return True
 
-    def answer(self, folded_to: int, now_ms: int) -> tuple[list[OutputRecord], list[Slot]]:
-        """Return the answers as of `folded_to`, and the runs that may have been decoded for them."""
+    def answer(self, applied_to: int, now_ms: int) -> tuple[list[OutputRecord], list[Slot]]:
+        """Return the answers as of `applied_to`, and the runs that may have been decoded for them."""
         pending, self.pending = self.pending, []
         recent = [lookup for lookup, at_ms in pending if now_ms - at_ms <= ANSWER_WITHIN_MS]
-        answers = [self._build_answer(lookup, folded_to, now_ms) for lookup in recent]
+        answers = [self._build_answer(lookup, applied_to, now_ms) for lookup in recent]
         return answers, [slot for lookup in recent for slot in self._slots.of(record_key(lookup.workflow_id))]
 
-    def _build_answer(self, lookup: Lookup, folded_to: int, now_ms: int) -> OutputRecord:
+    def _build_answer(self, lookup: Lookup, applied_to: int, now_ms: int) -> OutputRecord:
         topic = self._config.topics.status
         found = [_OWN_RULES]
         if lookup.thread:
@@ -90,7 +90,7 @@ class Lookups:
                 found.append((THREAD_HISTORY, history))
             return OutputRecord(topic, lookup.answer_key, self._threads.find(lookup.thread), lookup.shard, tuple(found))
         key = record_key(lookup.workflow_id)
-        if ending := self._find_ending(lookup.workflow_id, folded_to, now_ms):
+        if ending := self._find_ending(lookup.workflow_id, applied_to, now_ms):
             found.append((ENDED, ending.attempt.name.encode()))
             found.append((RESULT_AT, b"%d" % ending.result_offset))
         if (early_ms := self._ended.forgotten_until_ms - now_ms) > 0:
@@ -98,7 +98,7 @@ class Lookups:
         if lookup.workflow_id == lookup.name:  # it asks about the processor
             found.append((ROOM_FOR_JOBS, b"%d" % self._ended.estimate_need_bytes(now_ms)))
             found.append((ROOM_FOR_THREADS, b"%d" % self._threads.estimate_need_bytes(now_ms)))
-        workflow = self._find_run(key, folded_to)
+        workflow = self._find_run(key, applied_to)
         if workflow is None:
             at_ms = None if self._slots.of(key) else self._archive.archived_at_ms(lookup.workflow_id)
             if at_ms is not None:
@@ -106,23 +106,23 @@ class Lookups:
             return OutputRecord(topic, lookup.answer_key, None, lookup.shard, tuple(found))
         status = build_status_record(workflow, now_ms, is_lookup=True)
         header = workflow.header
-        skips = format_skips(with_skip(header.skips, header.applied_to, folded_to + 1)).encode()
+        skips = format_skips(with_skip(header.skips, header.applied_to, applied_to + 1)).encode()
         headers = headers_of(status, source=self._config.source, event_id=lookup.name, time_ms=now_ms)
         return OutputRecord(
             topic, lookup.answer_key, encode_value(status), lookup.shard, [*headers, *found, (SKIPS, skips)]
         )
 
-    def _find_ending(self, workflow_id: str, folded_to: int, now_ms: int) -> Ending | None:
+    def _find_ending(self, workflow_id: str, applied_to: int, now_ms: int) -> Ending | None:
         """Return how a job has ended, if that is still remembered."""
-        slot = find_newest_run(self._slots, record_key(workflow_id), folded_to)
+        slot = find_newest_run(self._slots, record_key(workflow_id), applied_to)
         return self._ended.find(workflow_id, None if slot is None else self._slots.hot(slot).header, now_ms)
 
-    def _find_run(self, key: bytes, folded_to: int) -> Workflow | None:
-        """Return the newest run of an id, if exactly its events up to `folded_to` have been applied to it."""
+    def _find_run(self, key: bytes, applied_to: int) -> Workflow | None:
+        """Return the newest run of an id, if exactly its events up to `applied_to` have been applied to it."""
         if has_pending_replay(self._slots.of(key)):  # some of them may be buffered
             return None
-        slot = find_newest_run(self._slots, key, folded_to)
+        slot = find_newest_run(self._slots, key, applied_to)
         workflow = None if slot is None else self._slots.hot(slot)
-        if workflow is None or workflow.header.superseded or workflow.header.applied_to > folded_to:
+        if workflow is None or workflow.header.superseded or workflow.header.applied_to > applied_to:
             return None
         return workflow

@@ -19,7 +19,7 @@ from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.messages import LedgerRecord, OutputRecord, StateRecord
 from amends.processors.model.policy import lease_due_ms
 from amends.processors.model.state.base import NOWHERE
-from amends.processors.model.state.header import CLOSED_PHASES, FINISHING, NOT_STARTED, RUNNING, TURNED_PHASES, Header
+from amends.processors.model.state.header import CLOSED_PHASES, FINISHING, NOT_STARTED, ROLLBACK_PHASES, RUNNING, Header
 from amends.processors.output.backlog import (
     Backlog,
     BacklogCounter,
@@ -72,7 +72,7 @@ class Partition:
 
     def __init__(self, partition: int, config: PartitionConfig, storage: RunStorage | None = None) -> None:
         self._partition = partition
-        self._terms = config
+        self._config = config
         self._outbox = Outbox(config, partition)
         self._contracts = PartitionContracts()
         self._slots = WorkflowStore(self._contracts, self._outbox.as_sent, storage)
@@ -102,7 +102,7 @@ class Partition:
         self._proposed_at_ms = 0  # ledger time of the last timeouts() call
         self._lanes_kept: set[tuple[str, str]] = set()  # missing lanes as last written to the changelog
         self._kept_to = -1  # the changelog has the idle gaps up to this offset
-        self.folded_to = -1
+        self.applied_to = -1
 
     # --- restore ----------------------------------------------------------------------------------------------------
 
@@ -129,12 +129,12 @@ class Partition:
         elif key.startswith(changelog.CONTRACT_PREFIX) and value is not None:
             self._contracts.learn(key[len(changelog.CONTRACT_PREFIX) :].decode(), value)
 
-    def restored(self, folded_to: int) -> None:
-        """Finish the restore and rebuild the timers. `folded_to` is the last offset that the checkpoint covers."""
-        self.folded_to = self._kept_to = folded_to
+    def restored(self, applied_to: int) -> None:
+        """Finish the restore and rebuild the timers. `applied_to` is the last offset that the checkpoint covers."""
+        self.applied_to = self._kept_to = applied_to
         for slot, header in self._slots.restored():
             if header is None:
-                self._replays.want(slot, folded_to)
+                self._replays.want(slot, applied_to)
                 self._dirty[slot] = None  # replay progress has no ledger offset, so each owner writes it again
                 continue
             if may_have_open_incident((slot.header, *slot.steps)):
@@ -147,10 +147,10 @@ class Partition:
                 self._admission.look(slot, self._slots.hot(slot))
                 self._touched[slot] = None
             else:
-                self._graces.set(slot, header.grace_from_ms + self._terms.grace_ms)
+                self._graces.set(slot, header.grace_from_ms + self._config.grace_ms)
             self._schedule_snapshot(slot, header)
         self._load_snapshots()
-        self._lanes.restored(folded_to)
+        self._lanes.restored(applied_to)
         self._archive.restored()
         self._threads.restored()
         self._ended.restored()
@@ -166,12 +166,12 @@ class Partition:
         """Load the runs that survive only as snapshots. Events that a snapshot includes are skipped later."""
         recalled, self._recalled = self._recalled, SnapshotScan()
         self._applier.refused = recalled.refused
-        for key, started, carried in recalled.begun_before(self.folded_to + 1):
-            slot = carried.put_into(self._slots, self._contracts, key, started)
+        for key, started, snapshot in recalled.begun_before(self.applied_to + 1):
+            slot = snapshot.put_into(self._slots, self._contracts, key, started)
             workflow = self._slots.hot(slot)
             workflow.changed = {None, *range(len(workflow.steps))}
             slot.sent = SentRecords()
-            self._idle_gaps.learn(recalled.idle_gaps_before(carried, self.folded_to))
+            self._idle_gaps.learn(recalled.idle_gaps_before(snapshot, self.applied_to))
             self._touch(slot)
 
     def apply_record(self, record: LedgerRecord) -> None:
@@ -181,9 +181,9 @@ class Partition:
 
     def skip_record(self, record: LedgerRecord) -> bool:
         """Advance past a ledger record without applying its event, and return whether the record is new."""
-        if record.offset <= self.folded_to:
+        if record.offset <= self.applied_to:
             return False
-        self.folded_to = record.offset
+        self.applied_to = record.offset
         self._appended_at_ms = record.appended_at_ms
         self._idle_gaps.record(record.appended_at_ms)
         return True
@@ -195,9 +195,9 @@ class Partition:
         elif found is Unrouted.NOBODY:
             self._touch(self._applier.apply_to_workflow(NOWHERE, record))
         elif found is Unrouted.FORGOTTEN:
-            self._touch(self._replays.park(record))
+            self._touch(self._replays.enqueue(record))
         elif found is Unrouted.UNSEEN:
-            self._touch(self._replays.park_child(record))
+            self._touch(self._replays.enqueue_child(record))
         elif found is Unrouted.WAITING:
             self._replays.wait(record)
         if self._applier.touched:
@@ -209,7 +209,7 @@ class Partition:
 
     def _send_dead_letters(self) -> None:
         for record, reason in self._applier.dead:
-            self._outbox.add(dead_record(self._terms, self._partition, record, reason))
+            self._outbox.add(dead_record(self._config, self._partition, record, reason))
         for record, reason in self._applier.nobodys:
             self._outbox.partition_incident(self._partition, record, reason)
         self._applier.dead.clear()
@@ -221,42 +221,42 @@ class Partition:
 
     # --- replay -----------------------------------------------------------------------------------------------------
 
-    def refolding(self) -> ReplayPass | None:
+    def next_replay(self) -> ReplayPass | None:
         """Return the next replay pass, or None if none is needed or one is being read.
 
-        The engine feeds the pass and hands it to `refolded`.
+        The engine feeds the pass and hands it to `finish_replay`.
         """
         return self._replays.next_pass(self._appended_at_ms)
 
-    def refolded(self, refolding: ReplayPass) -> None:
+    def finish_replay(self, replay_pass: ReplayPass) -> None:
         """Adopt the results of a finished pass, then apply the records that were waiting for it."""
-        for replay in self._replays.ended(refolding, self.folded_to):
-            adopted, dropped = self._replays.adopt(replay, self.folded_to, self._appended_at_ms)
+        for replay in self._replays.ended(replay_pass, self.applied_to):
+            adopted, dropped = self._replays.adopt(replay, self.applied_to, self._appended_at_ms)
             for slot in adopted:
-                if slot.parked is not None:
+                if slot.pending_replay is not None:
                     self._cancel_output(slot)
                 self._touch(slot)
             if dropped is not None:
                 self._drop(dropped)
             if adopted:
                 replay.heard.tell(self._admission)
-            if adopted and replay.is_carried:
+            if adopted and replay.is_from_snapshot:
                 self._idle_gaps.learn(replay.idle_gaps)
-            if adopted and replay.parked.was_gone and not replay.is_gone:
-                self._outbox.start_carried(self._slots.hot(adopted[0]), self._appended_at_ms)
+            if adopted and replay.pending_replay.was_gone and not replay.is_gone:
+                self._outbox.start_from_snapshot(self._slots.hot(adopted[0]), self._appended_at_ms)
             for record in self._replays.followers(replay):
                 started = self._replays.looked_for(replay, record)
                 if started is not None:
                     self._touch(self._applier.apply_to_workflow(started, record))
-                elif (child := self._replays.overtaken(replay, record, self.folded_to)) is not None:
+                elif (child := self._replays.overtaken(replay, record, self.applied_to)) is not None:
                     self._cancel_output(child)
                     self._touch(child)
                 else:
                     self._apply_event(record)
             for slot in self._slots.of(replay.key):  # an eviction or a status record may have been held back
                 self._touched[slot] = None
-                if slot.parked is None and _is_running_child(self._slots.hot(slot)) and slot.sent is not None:
-                    slot.sent.echo = None
+                if slot.pending_replay is None and _is_running_child(self._slots.hot(slot)) and slot.sent is not None:
+                    slot.sent.status = None
 
     # --- output -----------------------------------------------------------------------------------------------------
 
@@ -270,15 +270,15 @@ class Partition:
         answers = self._answer_lookups(now_ms) if self._lookups.pending else ()
         touched, self._touched = self._touched, {}
         for slot in touched:
-            if slot.parked is None:
+            if slot.pending_replay is None:
                 self._update_output(slot, now_ms)
         while (slot := self._admission.next_turn(now_ms)) is not None:
-            if slot.parked is None:
+            if slot.pending_replay is None:
                 self._update_output(slot, now_ms)
         for incident in self._admission.incidents(now_ms, self._idle_gaps.last_at_ms):
             self._lanes.put_breaker_incident(incident)
         while self._admission.replanned:
-            if (slot := self._admission.replanned.pop()).parked is None:
+            if (slot := self._admission.replanned.pop()).pending_replay is None:
                 self._update_output(slot, now_ms)
         self._lanes.publish(now_ms)
         self._looked_at_ms = now_ms
@@ -288,14 +288,14 @@ class Partition:
         return self._outbox.take()
 
     def _answer_lookups(self, now_ms: int) -> list[OutputRecord]:
-        answers, decoded = self._lookups.answer(self.folded_to, now_ms)
+        answers, decoded = self._lookups.answer(self.applied_to, now_ms)
         self._touched.update(dict.fromkeys(decoded))  # so that closed runs are put away again
         return answers
 
     def _update_output(self, slot: Slot, now_ms: int) -> None:
         workflow = slot.workflow or self._slots.hot(slot)
         header = workflow.header
-        if header.applied_to > self.folded_to:  # loaded from a snapshot that the partition has not reached yet
+        if header.applied_to > self.applied_to:  # loaded from a snapshot that the partition has not reached yet
             return
         sent = slot.sent
         assert sent is not None
@@ -306,7 +306,7 @@ class Partition:
         if _is_running_child(workflow) and has_pending_replay(self._slots.of(slot.workflow_key)):
             # A buffered request may already have rolled this child back. Withhold its status record, so that no call
             # passes the fence until the replay ends.
-            sent.echo = status_signature(workflow)
+            sent.status = status_signature(workflow)
         may_command = workflow.outstanding or header.undo_request.intent or self._admission.concerns(slot, workflow)
         made = self._plan_commands(slot, workflow, sent, now_ms) if may_command else None
         wake_ms = self._outbox.fill(workflow, sent, made, now_ms)
@@ -317,7 +317,7 @@ class Partition:
             if wake_ms is None or not is_being_checked(header):
                 self._slots.cool(slot)
             closed_ms = closed_at_ms(workflow)
-            self._graces.set(slot, None if closed_ms is None else closed_ms + self._terms.grace_ms)
+            self._graces.set(slot, None if closed_ms is None else closed_ms + self._config.grace_ms)
         elif not may_command and wake_ms is None:
             workflow.is_quiet = workflow.is_healthy
 
@@ -334,7 +334,7 @@ class Partition:
         ):
             made = plan(
                 workflow,
-                self.folded_to,
+                self.applied_to,
                 now_ms,
                 fresh=sent.commands,
                 down_tools=admission.down_tools,
@@ -342,8 +342,8 @@ class Partition:
             )
         checks = []
         if workflow.header.undo_request.intent:
-            made = made or Plan([], self.folded_to)
-            checks = [it for it in list_dry_checks(workflow, self.folded_to, now_ms) if it.lane in self._terms.lanes]
+            made = made or Plan([], self.applied_to)
+            checks = [it for it in list_dry_checks(workflow, self.applied_to, now_ms) if it.lane in self._config.lanes]
             made.commands += [it for it in checks if it.attributes[DRY_ROLE] != DEPLOYMENT]
         admission.look(slot, workflow)
         if made is not None and made.is_held_up:
@@ -356,7 +356,7 @@ class Partition:
             made.commands = admission.admit(slot, workflow, made.commands, sent.commands, now_ms)
         inquiries = admission.inquiries
         if workflow.header.undo_request.intent or inquiries.concern(slot, workflow):
-            made = made or Plan([], self.folded_to)
+            made = made or Plan([], self.applied_to)
             made.commands = inquiries.admit(slot, workflow, made.commands, sent.commands, now_ms)
             made.commands += [it for it in checks if it.attributes[DRY_ROLE] == DEPLOYMENT]
             if (again_ms := inquiries.next_ms(slot)) is not None:
@@ -371,7 +371,7 @@ class Partition:
         return made
 
     def _evict_due_runs(self) -> None:
-        until_ms = self._appended_at_ms - 1 - self._terms.held_longer_ms
+        until_ms = self._appended_at_ms - 1 - self._config.held_longer_ms
         evicted = 0
         while evicted < EVICTIONS_MAX and (slot := self._graces.take(until_ms)) is not None:
             self._evict(slot)
@@ -389,11 +389,11 @@ class Partition:
             return
         workflow = self._slots.outline(slot)
         is_orphan = workflow.header.phase is NOT_STARTED and closed_at_ms(workflow) is not None
-        if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._terms.grace_ms):
+        if is_orphan or is_past_grace(workflow, self._appended_at_ms, self._config.grace_ms):
             self._update_archive(slot, workflow.header)
             if workflow.header.job.remember_for_ms:
                 self._ended.add(workflow.header, self._appended_at_ms)
-            self._outbox.forget(workflow, self.folded_to, self._appended_at_ms)
+            self._outbox.forget(workflow, self.applied_to, self._appended_at_ms)
             self._drop(slot)
 
     def _update_archive(self, slot: Slot, header: Header) -> None:
@@ -403,7 +403,7 @@ class Partition:
         """
         if header.phase is NOT_STARTED or header.superseded:
             return
-        if header.phase in TURNED_PHASES:
+        if header.phase in ROLLBACK_PHASES:
             self._outbox.archive_status(self._slots.hot(slot), self._appended_at_ms)
             self._archive.add(header.workflow_id, self._appended_at_ms)
         elif header.workflow_id in self._archive:
@@ -425,67 +425,67 @@ class Partition:
         self._backlog.drop(slot)
 
     def _schedule_snapshot(self, slot: Slot, header: Header) -> None:
-        after_ms = self._terms.carry_after_ms
+        after_ms = self._config.carry_after_ms
         if after_ms is not None and header.phase is not NOT_STARTED:
             self._snapshot_timers.set(slot, max(header.started_at_ms, header.replay.snapshot_at_ms) + after_ms)
 
-    def timeouts(self, folded_time_ms: int) -> list[OutputRecord]:
+    def timeouts(self, applied_time_ms: int) -> list[OutputRecord]:
         """Return the events to write to the ledger: due Timeouts, and snapshots of long-running workflows.
 
-        Every event appended before `folded_time_ms` must have been applied.
+        Every event appended before `applied_time_ms` must have been applied.
         """
         made: list[OutputRecord] = []
-        if folded_time_ms < self._proposed_at_ms:
-            self._reset_timers(folded_time_ms)
-        self._proposed_at_ms = folded_time_ms
-        while (slot := self._leases.take(folded_time_ms)) is not None:
-            made.extend(self._proposals(slot, folded_time_ms))
-        while (slot := self._snapshot_timers.take(folded_time_ms)) is not None:
-            made.extend(self._build_snapshot(slot, folded_time_ms))
-        made.extend(self._lanes.timeouts(self.folded_to, folded_time_ms))
+        if applied_time_ms < self._proposed_at_ms:
+            self._reset_timers(applied_time_ms)
+        self._proposed_at_ms = applied_time_ms
+        while (slot := self._leases.take(applied_time_ms)) is not None:
+            made.extend(self._proposals(slot, applied_time_ms))
+        while (slot := self._snapshot_timers.take(applied_time_ms)) is not None:
+            made.extend(self._build_snapshot(slot, applied_time_ms))
+        made.extend(self._lanes.timeouts(self.applied_to, applied_time_ms))
         return made
 
-    def _proposals(self, slot: Slot, folded_time_ms: int) -> list[OutputRecord]:
+    def _proposals(self, slot: Slot, applied_time_ms: int) -> list[OutputRecord]:
         made: list[OutputRecord] = []
-        if slot.parked is not None:
+        if slot.pending_replay is not None:
             return made
         workflow = self._slots.hot(slot)
         sent = slot.sent
         assert sent is not None
         before, sent.proposed = sent.proposed, {}
-        for timer in armed_timers(workflow, self._idle_gaps, folded_time_ms):
-            if before.get(timer.name, timer.due_ms) <= folded_time_ms:
-                again_ms = folded_time_ms + self._terms.timeout_again_ms(timer.lease_ms)
+        for timer in armed_timers(workflow, self._idle_gaps, applied_time_ms):
+            if before.get(timer.name, timer.due_ms) <= applied_time_ms:
+                again_ms = applied_time_ms + self._config.timeout_again_ms(timer.lease_ms)
                 if not put_off(workflow, timer, again_ms):
                     sent.proposed[timer.name] = again_ms
-                made.append(self._outbox.ledger_record(build_timeout(workflow, timer), folded_time_ms))
+                made.append(self._outbox.ledger_record(build_timeout(workflow, timer), applied_time_ms))
             elif timer.name in before:
                 sent.proposed[timer.name] = before[timer.name]
-        self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, folded_time_ms, sent.proposed))
+        self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, applied_time_ms, sent.proposed))
         return made
 
-    def _reset_timers(self, folded_time_ms: int) -> None:
+    def _reset_timers(self, applied_time_ms: int) -> None:
         """Reset the timers after ledger time has gone back, which happens when a broker's clock had jumped ahead."""
-        for slot in self._leases.later_than(folded_time_ms):
+        for slot in self._leases.later_than(applied_time_ms):
             workflow = self._slots.hot(slot)
             assert slot.sent is not None
             slot.sent.proposed = {}
             workflow.reconciliations.invalidate_all()
-            self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, folded_time_ms, slot.sent.proposed))
+            self._leases.set(slot, soonest_ms(workflow, self._idle_gaps, applied_time_ms, slot.sent.proposed))
 
     def _build_snapshot(self, slot: Slot, now_ms: int) -> list[OutputRecord]:
-        if slot.parked is not None:
+        if slot.pending_replay is not None:
             return []
         workflow = self._slots.hot(slot)
         if workflow.header.phase in CLOSED_PHASES and closed_at_ms(workflow) is not None:
             self._slots.cool(slot)  # a restore sets this timer for closed runs too
             return []
-        self._snapshot_timers.set(slot, now_ms + self._terms.carry_again_ms)  # repeat until it appears in the ledger
-        parts = build_snapshot_events(workflow, self._contracts, self._idle_gaps, self.folded_to, now_ms)
-        return [self._outbox.carry(part) for part in parts]
+        self._snapshot_timers.set(slot, now_ms + self._config.snapshot_again_ms)  # until the ledger has it
+        parts = build_snapshot_events(workflow, self._contracts, self._idle_gaps, self.applied_to, now_ms)
+        return [self._outbox.snapshot_record(part) for part in parts]
 
     def next_due_ms(self) -> int | None:
-        """Return when `outputs`, `timeouts` or `refolding` next has work without a new record, or None if never."""
+        """Return when `outputs`, `timeouts` or `next_replay` next has work without a new record, or None if never."""
         if self._replays.is_wanted:
             return 0
         if self._is_evicting:
@@ -519,8 +519,8 @@ class Partition:
         self._threads.expire(self._appended_at_ms)
         made.extend(self._threads.changes())
         made.extend(self._ended.changes())
-        if made or self._kept_to < self.folded_to or self._lanes_kept != self._outbox.lanes_missing:
-            self._kept_to = self.folded_to
+        if made or self._kept_to < self.applied_to or self._lanes_kept != self._outbox.lanes_missing:
+            self._kept_to = self.applied_to
             self._lanes_kept = set(self._outbox.lanes_missing)
             value = changelog.encode_partition(self._idle_gaps, self._outbox.lanes_missing)
             made.append((changelog.PARTITION_KEY, value))
@@ -552,7 +552,7 @@ class Partition:
 
     def workflow(self, workflow_id: str) -> Workflow | None:
         """Return the newest started run of a workflow id, for tests and inspection."""
-        held = [self._slots.hot(slot) for slot in self._slots.of(workflow_id.encode()) if slot.parked is None]
+        held = [self._slots.hot(slot) for slot in self._slots.of(workflow_id.encode()) if slot.pending_replay is None]
         begun = [w for w in held if w.header.parent_link is None or not w.header.parent_link.is_placeholder]
         return begun[-1] if begun else None
 
@@ -586,8 +586,8 @@ def _is_running_child(workflow: Workflow) -> bool:
 
 def _encode_changes(slot: Slot) -> list[StateRecord]:
     made: list[StateRecord] = []
-    if slot.parked is not None:
-        return [(slot.key, changelog.encode_pending_replay(slot.parked))]
+    if slot.pending_replay is not None:
+        return [(slot.key, changelog.encode_pending_replay(slot.pending_replay))]
     workflow = slot.workflow
     assert workflow is not None
     for number in workflow.changed:

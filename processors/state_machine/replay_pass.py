@@ -5,7 +5,7 @@ contracts and idle gaps, so an engine can run it in another thread; the partitio
 the workflow id from the run's start is applied by the normal rules, which gives the evicted state plus the events that
 have arrived since.
 
-If the run's start has expired from the ledger, the pass only looks for a snapshot (`Carry`). If it finds one, a second
+If the run's start has expired from the ledger, the pass only looks for a snapshot. If it finds one, a second
 pass continues from there.
 
 A pass does not read skips, which are ranges without a record of the id. An operator's request can list them, and the
@@ -46,45 +46,45 @@ class RunReplay:
 
     Args:
         idle_gaps: The idle gaps of the pass, which sees every record of the partition.
-        carried: A snapshot to start from. Only the records after it are read.
+        snapshot: A snapshot to start from. Only the records after it are read.
         begins: Offsets at which runs are known to begin, when a range is read for the second time.
     """
 
     def __init__(
         self,
         key: bytes,
-        parked: PendingReplay,
+        pending: PendingReplay,
         to_offset: int,
         config: PartitionConfig,
         idle_gaps: IdleGaps,
-        carried: RunSnapshot | None = None,
+        snapshot: RunSnapshot | None = None,
         begins: frozenset[int] = frozenset(),
     ) -> None:
         self.key = key
-        self.parked = parked
-        self.from_offset = parked.workflow_offset if carried is None else carried.folded_to + 1
-        self.from_ms = parked.from_ms
+        self.pending_replay = pending
+        self.from_offset = pending.workflow_offset if snapshot is None else snapshot.applied_to + 1
+        self.from_ms = pending.from_ms
         """Append time to read from, or None to read from `from_offset`."""
         if self.from_ms is not None:
             self.from_offset = 0  # until `located` supplies the offset
         self.to_offset = to_offset
-        self.idle_gaps = idle_gaps if carried is None else carried.idle_gaps
-        self.is_carried = carried is not None
+        self.idle_gaps = idle_gaps if snapshot is None else snapshot.idle_gaps
+        self.is_from_snapshot = snapshot is not None
         self.contracts = PartitionContracts()
         self.slots = WorkflowStore(self.contracts, lambda _: SentRecords())
         self.unplaced: list[LedgerRecord] = []
         """Records from `since_offset` on that belong to none of the rebuilt runs."""
-        self.strays: set[int] = set()
+        self.orphans: set[int] = set()
         """Offsets of the `unplaced` records that came after the newest run's grace period. They are orphans."""
         self.of_others: list[tuple[int, LedgerRecord]] = []
         """Records from `since_offset` on that belong to other, earlier runs, each with that run's start offset."""
         self.named_by: LedgerRecord | None = None
         """The record that triggered the replay."""
-        self.carries = SnapshotAssembler(key, parked.workflow_offset)
+        self.snapshots = SnapshotAssembler(key, pending.workflow_offset)
         self.is_gone = False
         """True if the run's start has, or may have, expired from the ledger."""
         self.skips: Skips = ()
-        self._listed = tuple(skip for skip in parked.skips if carried is None and skip[0] > parked.unskipped_to)
+        self._listed = tuple(skip for skip in pending.skips if snapshot is None and skip[0] > pending.unskipped_to)
         self._unconfirmed = {first - 1 if first else last + 1 for first, last in self._listed}  # records of this id
         self._first_skipped: int | None = None
         self._lease_timeout_offset = -1
@@ -92,33 +92,35 @@ class RunReplay:
         self._starts: set[int] = set()
         self._named: set[int] = set()
         self._is_misread = False
-        self._terms = config
+        self._config = config
         self._start: LedgerRecord | None = None
         self._requests_to = 0
         """Before this offset, only rollback requests from parents are applied."""
-        self.heard = UndoOutcomeBuffer(parked.since_offset)
+        self.heard = UndoOutcomeBuffer(pending.since_offset)
         """Undo outcomes that this replay is the first to see. The partition has already counted the earlier ones."""
         self._applier = EventApplier(self.slots, self.contracts, self.idle_gaps, config, self.heard)
-        if carried is not None:
-            carried.put_into(self.slots, self.contracts, key, parked.workflow_offset)
+        if snapshot is not None:
+            snapshot.put_into(self.slots, self.contracts, key, pending.workflow_offset)
 
     def located(self, offset: int) -> None:
         """Set the offset of the first record appended at or after `from_ms`."""
         if self.from_ms is not None:
-            self.from_offset = min(offset, self.parked.workflow_offset)
+            self.from_offset = min(offset, self.pending_replay.workflow_offset)
 
     def begins_at(self, offset: int, index: KeyIndex) -> None:
         """Given the offset of the ledger's oldest record, note whether the run's start has expired, and find skips."""
-        is_known = self.parked.from_ms is None  # whether the run's start offset is known
+        is_known = self.pending_replay.from_ms is None  # whether the run's start offset is known
         may_be_gone = self.from_ms is not None and not is_known and 0 < offset == self.from_offset
-        needed_from = self.parked.workflow_offset if self.from_ms is not None and is_known else self.from_offset
+        needed_from = self.pending_replay.workflow_offset if self.from_ms is not None and is_known else self.from_offset
         if offset > needed_from or may_be_gone:
             self.is_gone = True
             self._listed = ()
         self.from_offset = max(self.from_offset, offset)
-        if self.is_carried:  # the partition learns this replay's idle gaps, and a skip would look like one
+        if self.is_from_snapshot:  # the partition learns this replay's idle gaps, and a skip would look like one
             return
-        unlisted = ranges_to_read(max(self.from_offset, self.parked.unskipped_to + 1), self.to_offset, self._listed)
+        unlisted = ranges_to_read(
+            max(self.from_offset, self.pending_replay.unskipped_to + 1), self.to_offset, self._listed
+        )
         indexed = (skip for first, last in unlisted for skip in index.find_skips(self.key, first, last))
         self.skips = tuple(sorted((*self._listed, *indexed)))
         if self.skips and self._first_skipped is None:
@@ -139,8 +141,8 @@ class RunReplay:
         if self._first_skipped is None or self.is_gone:
             return False
         if self._unconfirmed:
-            self.parked.skips = ()
-        self.parked.unskipped_to = max(self.parked.unskipped_to, self._lease_timeout_offset)
+            self.pending_replay.skips = ()
+        self.pending_replay.unskipped_to = max(self.pending_replay.unskipped_to, self._lease_timeout_offset)
         return bool(self._unconfirmed) or self._first_skipped < self._lease_timeout_offset
 
     def announced_at_ms(self) -> int | None:
@@ -149,7 +151,7 @@ class RunReplay:
         A parent can request the rollback before the child starts. That request lies before the child's STARTED, so a
         replay from the STARTED misses it, even if the parent has repeated it since.
         """
-        found = self.slots.find(self.key, self.parked.workflow_offset)
+        found = self.slots.find(self.key, self.pending_replay.workflow_offset)
         parent_link = None if found is None or found.workflow is None else found.workflow.header.parent_link
         if self._start is None or parent_link is None or self.is_gone:
             return None
@@ -163,7 +165,7 @@ class RunReplay:
         """
         self.from_ms = child_side.looked_for_from_ms(announced_at_ms)
         self.from_offset = 0
-        self._requests_to = self.parked.workflow_offset
+        self._requests_to = self.pending_replay.workflow_offset
         return self
 
     def misread(self) -> frozenset[int]:
@@ -185,32 +187,32 @@ class RunReplay:
             self._unconfirmed.discard(record.offset)
             if _is_lease_timeout(record):
                 self._lease_timeout_offset = record.offset
-        if record.offset == self.parked.since_offset:
+        if record.offset == self.pending_replay.since_offset:
             self.named_by = record
         if self.is_gone:
-            self.carries.take(record)
+            self.snapshots.take(record)
             found = None
         else:
             self.heard.offset = record.offset
             found = (
                 self._apply_known_start(record) if record.offset in self._begins else self._applier.apply_record(record)
             )
-            if self.parked.from_ms is not None:
+            if self.pending_replay.from_ms is not None:
                 self._note_misread(record, found)
-            if found is Unrouted.UNSEEN and record.offset <= self.parked.since_offset:
+            if found is Unrouted.UNSEEN and record.offset <= self.pending_replay.since_offset:
                 found = self._add_child_placeholder(record)
-            if self.from_ms is None and record.offset == self.from_offset == self.parked.workflow_offset:
+            if self.from_ms is None and record.offset == self.from_offset == self.pending_replay.workflow_offset:
                 self._start = record
             self._applier.dead.clear()  # the partition dead-lettered them when it first read them
             self._applier.nobodys.clear()
             self._applier.touched.clear()
-        if record.offset < self.parked.since_offset:
+        if record.offset < self.pending_replay.since_offset:
             return
         if not isinstance(found, Slot):
             self.unplaced.append(record)
             if found is Unrouted.NOBODY and find_newest_run(self.slots, self.key, record.offset) is not None:
-                self.strays.add(record.offset)
-        elif found.started < self.parked.since_offset and found.started != self.parked.workflow_offset:
+                self.orphans.add(record.offset)
+        elif found.started < self.pending_replay.since_offset and found.started != self.pending_replay.workflow_offset:
             self.of_others.append((found.started, record))
 
     def _apply_known_start(self, record: LedgerRecord) -> Slot | Unrouted | None:
@@ -232,7 +234,7 @@ class RunReplay:
         header = workflow.header
         if header.phase is NOT_STARTED or header.superseded:  # includes placeholders of children
             return False
-        return not is_past_grace(workflow, at_ms, self._terms.grace_ms)
+        return not is_past_grace(workflow, at_ms, self._config.grace_ms)
 
     def _note_misread(self, record: LedgerRecord, found: Slot | Unrouted | None) -> None:
         """Collect the evidence for `misread`."""

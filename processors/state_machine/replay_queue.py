@@ -45,7 +45,7 @@ class ReplayQueue:
     def __init__(self, slots: WorkflowStore, contracts: PartitionContracts, config: PartitionConfig) -> None:
         self._slots = slots
         self._contracts = contracts
-        self._terms = config
+        self._config = config
         self._wanted: list[QueuedReplay] = []
         self._alone: list[RunReplay] = []
         """Replays with their own idle gaps. Each needs its own pass; these alternate with the shared passes."""
@@ -59,7 +59,7 @@ class ReplayQueue:
         """Whether a replay is queued and no pass is being read."""
         return self._reading is None and bool(self._wanted or self._alone)
 
-    def park(self, record: LedgerRecord) -> Slot:
+    def enqueue(self, record: LedgerRecord) -> Slot:
         """Queue a replay of the run that `record` names, and return its slot.
 
         The replay ends at this record. If the record had to wait and a newer run has begun since, it ends at that run's
@@ -73,19 +73,21 @@ class ReplayQueue:
         slot.workflow = None
         slot.header = None
         slot.sent = None
-        slot.parked = PendingReplay(
+        slot.pending_replay = PendingReplay(
             named, record.offset, was_gone=held is not None, skips=listed_skips(event, record.offset)
         )
         self.want(slot, max(record.offset, self._slots.of(key)[-1].started))
         return slot
 
-    def park_child(self, record: LedgerRecord) -> Slot:
+    def enqueue_child(self, record: LedgerRecord) -> Slot:
         """Queue a ledger search for the child whose rollback `record` requests, and return a placeholder slot."""
         request = read_event(record)
         assert isinstance(request, WorkflowEvent)
         slot = self._slots.add(record.key or b"", record.offset)
         skips = find_child_skips(request, record.offset)
-        slot.parked = PendingReplay(record.offset, record.offset, from_ms=child_side.since_ms(request), skips=skips)
+        slot.pending_replay = PendingReplay(
+            record.offset, record.offset, from_ms=child_side.since_ms(request), skips=skips
+        )
         self.want(slot, record.offset)
         return slot
 
@@ -95,8 +97,8 @@ class ReplayQueue:
     def wait(self, record: LedgerRecord) -> None:
         """Buffer a record until the pending replay of its workflow id has finished."""
         for slot in self._slots.of(record.key or b""):
-            if slot.parked is not None:
-                slot.parked.wait(record)
+            if slot.pending_replay is not None:
+                slot.pending_replay.wait(record)
                 return
 
     def next_pass(self, at_ms: int) -> ReplayPass | None:
@@ -129,82 +131,84 @@ class ReplayQueue:
         self._wanted[:RUNS_PER_PASS_MAX] = later
         made: list[RunReplay] = []
         for slot, to_offset, announced_at_ms, begins in wanted.values():
-            if slot.parked is not None:
+            if slot.pending_replay is not None:
                 key = slot.workflow_key
-                parked = slot.parked
-                replay = RunReplay(key, parked, to_offset, self._terms, idle_gaps, begins=begins)
+                pending = slot.pending_replay
+                replay = RunReplay(key, pending, to_offset, self._config, idle_gaps, begins=begins)
                 made.append(replay if announced_at_ms is None else replay.from_announcement(announced_at_ms))
         return made
 
-    def ended(self, refolding: ReplayPass, folded_to: int) -> Iterator[RunReplay]:
+    def ended(self, replay_pass: ReplayPass, applied_to: int) -> Iterator[RunReplay]:
         """Yield the finished replays of a pass, and requeue those that need another pass."""
-        if refolding is not self._reading:
+        if replay_pass is not self._reading:
             return
         self._reading = None
-        for replay in refolding.gatherings:
-            carried = replay.carries.newest(replay.from_offset) if replay.is_gone else None
+        for replay in replay_pass.gatherings:
+            snapshot = replay.snapshots.newest(replay.from_offset) if replay.is_gone else None
             if replay.withdraw_skips():
-                if (slot := self._parked_slot(replay)) is not None:
+                if (slot := self._waiting_slot(replay)) is not None:
                     self.want(slot, replay.to_offset)
-            elif carried is not None:
-                to_offset = max(replay.to_offset, carried.folded_to)
-                again = RunReplay(replay.key, replay.parked, to_offset, self._terms, carried.idle_gaps, carried)
-                again.unplaced = [record for record in replay.unplaced if record.offset <= carried.folded_to]
+            elif snapshot is not None:
+                to_offset = max(replay.to_offset, snapshot.applied_to)
+                again = RunReplay(
+                    replay.key, replay.pending_replay, to_offset, self._config, snapshot.idle_gaps, snapshot
+                )
+                again.unplaced = [record for record in replay.unplaced if record.offset <= snapshot.applied_to]
                 self._alone.append(again)
-            elif replay.parked.overflowed:
-                replay.parked.overflowed = False
-                self._alone.append(replay.extended(folded_to))
+            elif replay.pending_replay.overflowed:
+                replay.pending_replay.overflowed = False
+                self._alone.append(replay.extended(applied_to))
             elif (announced_at_ms := replay.announced_at_ms()) is not None or replay.misread():
-                parked = self._parked_slot(replay)
-                if parked is not None:
-                    self._wanted.append(QueuedReplay(parked, replay.to_offset, announced_at_ms, replay.misread()))
+                pending = self._waiting_slot(replay)
+                if pending is not None:
+                    self._wanted.append(QueuedReplay(pending, replay.to_offset, announced_at_ms, replay.misread()))
             else:
                 yield replay
 
-    def adopt(self, replay: RunReplay, folded_to: int, at_ms: int) -> tuple[list[Slot], Slot | None]:
+    def adopt(self, replay: RunReplay, applied_to: int, at_ms: int) -> tuple[list[Slot], Slot | None]:
         """Move the rebuilt runs into the partition's store.
 
         Args:
-            folded_to: The offset of the partition's last record.
+            applied_to: The offset of the partition's last record.
             at_ms: The append time of that record.
 
         Returns:
             The adopted slots, some of which may need another replay, and the placeholder slot to drop, if any. A
             placeholder is dropped when no run begins at its offset.
         """
-        parked = self._parked_slot(replay)
-        if parked is None:
+        pending = self._waiting_slot(replay)
+        if pending is None:
             return [], None
         for _, data in replay.contracts.take_new():
             self._contracts.add(data)
-        if replay.parked.from_ms is not None:
-            return self._adopt_child(replay, parked, folded_to, at_ms)
+        if replay.pending_replay.from_ms is not None:
+            return self._adopt_child(replay, pending, applied_to, at_ms)
         if replay.is_gone:
-            parked.workflow = Workflow(Header(replay.key.decode(), parked.started), self._contracts.by_digest)
-            parked.sent = SentRecords()
-            parked.parked = None
-            return [parked], None
+            pending.workflow = Workflow(Header(replay.key.decode(), pending.started), self._contracts.by_digest)
+            pending.sent = SentRecords()
+            pending.pending_replay = None
+            return [pending], None
         adopted: list[Slot] = []
         for found in replay.slots:
             workflow = found.workflow
             if workflow is None or workflow.header.phase is NOT_STARTED:
                 continue
-            if found.started == parked.started:
-                slot = parked
+            if found.started == pending.started:
+                slot = pending
             elif self._began_meanwhile(replay, found) and not self._is_refused(found):
                 slot = self._slots.add(found.workflow_key, found.started)
-            elif (unborn := self._outdated_placeholder(found, workflow)) is not None:
-                slot = unborn
+            elif (placeholder := self._outdated_placeholder(found, workflow)) is not None:
+                slot = placeholder
             else:
                 continue
             slot.workflow = self._attach(workflow)
             slot.sent = SentRecords()
-            slot.parked = None
+            slot.pending_replay = None
             adopted.append(slot)
-        return adopted, parked if parked.parked is not None else None
+        return adopted, pending if pending.pending_replay is not None else None
 
     def _adopt_child(
-        self, replay: RunReplay, parked: Slot, folded_to: int, at_ms: int
+        self, replay: RunReplay, pending: Slot, applied_to: int, at_ms: int
     ) -> tuple[list[Slot], Slot | None]:
         """Adopt the result of a search for a child: the child itself, or a placeholder if it had not started."""
         record, request = self._triggering_request(replay)
@@ -225,52 +229,52 @@ class ReplayQueue:
             slot.workflow = self._attach(workflow)
             slot.sent = SentRecords()
             adopted.append(slot)
-        unborn = self._child_placeholder(replay, record, request, is_found=is_found)
-        if unborn is None:
-            return adopted, parked
+        placeholder = self._child_placeholder(replay, record, request, is_found=is_found)
+        if placeholder is None:
+            return adopted, pending
         resumed = self._resumed_meanwhile(replay.key, request, adopted)
-        parked.workflow = self._attach(unborn)
-        parked.sent = SentRecords()
-        parked.parked = None
+        pending.workflow = self._attach(placeholder)
+        pending.sent = SentRecords()
+        pending.pending_replay = None
         for slot in resumed:
             workflow = self._slots.hot(slot)
             if not replay.is_gone:  # the ledger reaches back to the announcement, so it has the child's start
-                self._replay_again(slot, folded_to)
+                self._replay_again(slot, applied_to)
                 continue
             child_side.asked(workflow, request, record.offset)
-            workflow_events.roll_back_requested_child(workflow, unborn.header, workflow.header.applied_to, at_ms)
-        return [*adopted, parked, *resumed], None
+            workflow_events.roll_back_requested_child(workflow, placeholder.header, workflow.header.applied_to, at_ms)
+        return [*adopted, pending, *resumed], None
 
-    def overtaken(self, replay: RunReplay, record: LedgerRecord, folded_to: int) -> Slot | None:
+    def overtaken(self, replay: RunReplay, record: LedgerRecord, applied_to: int) -> Slot | None:
         """Return the child that was resumed while `record`, its parent's rollback request, was buffered.
 
         The child is queued for replay, because its rollback began at the resume. If its start is not known to be in the
         ledger, this returns None and the parent's next request rolls it back.
         """
         request = read_parent_request(record)
-        if request is None or replay.is_gone or replay.is_carried:
+        if request is None or replay.is_gone or replay.is_from_snapshot:
             return None
         for slot in self._slots.of(replay.key):
             found = replay.slots.find(replay.key, slot.started)
-            if slot.parked is not None or found is None:
+            if slot.pending_replay is not None or found is None:
                 continue
             workflow = self._slots.hot(slot)
             parent_link = workflow.header.parent_link
             if parent_link is None or parent_link.is_placeholder or not child_side.is_asked(parent_link, request):
                 continue
-            has_seen_request = workflow is found.workflow and record.offset <= replay.parked.since_offset
+            has_seen_request = workflow is found.workflow and record.offset <= replay.pending_replay.since_offset
             if not has_seen_request and record.offset < workflow.header.applied_to:
-                self._replay_again(slot, folded_to)
+                self._replay_again(slot, applied_to)
                 return slot
         return None
 
-    def _replay_again(self, slot: Slot, folded_to: int) -> None:
+    def _replay_again(self, slot: Slot, applied_to: int) -> None:
         """Discard the state of a loaded run, which does not match the ledger's order, and queue its replay."""
         slot.workflow = None
         slot.header = None
         slot.sent = None
-        slot.parked = PendingReplay(slot.started, folded_to + 1)
-        self.want(slot, folded_to)
+        slot.pending_replay = PendingReplay(slot.started, applied_to + 1)
+        self.want(slot, applied_to)
 
     @staticmethod
     def _child_placeholder(
@@ -293,7 +297,7 @@ class ReplayQueue:
         Such a child was loaded under another announcement, so its STARTED saw no rollback request. Its rollback dates
         from that STARTED, and everything that it has done since belongs to the ended epoch.
         """
-        held = (slot for slot in self._slots.of(key) if slot.parked is None and slot not in adopted)
+        held = (slot for slot in self._slots.of(key) if slot.pending_replay is None and slot not in adopted)
         return [slot for slot in held if child_side.is_asked(self._slots.hot(slot).header.parent_link, request)]
 
     def _triggering_request(self, replay: RunReplay) -> tuple[LedgerRecord, WorkflowEvent]:
@@ -304,7 +308,9 @@ class ReplayQueue:
 
     def _is_refused(self, found: Slot) -> bool:
         """Whether the id was in use at this apparent start, so the STARTED was rejected or resumed another run."""
-        before = (s for s in self._slots.of(found.workflow_key) if s.parked is None and s.started < found.started)
+        before = (
+            s for s in self._slots.of(found.workflow_key) if s.pending_replay is None and s.started < found.started
+        )
         return any(is_in_use_at(self._slots.hot(slot).header, found.started) for slot in before)
 
     def followers(self, replay: RunReplay) -> list[LedgerRecord]:
@@ -313,7 +319,10 @@ class ReplayQueue:
         These include records that a previous owner had buffered, and records of other evicted runs.
         """
         unapplied = (record for started, record in replay.of_others if not self._slots.find(replay.key, started))
-        return [*sorted((*replay.unplaced, *unapplied), key=lambda record: record.offset), *replay.parked.waiting]
+        return [
+            *sorted((*replay.unplaced, *unapplied), key=lambda record: record.offset),
+            *replay.pending_replay.waiting,
+        ]
 
     def looked_for(self, replay: RunReplay, record: LedgerRecord) -> int | None:
         """Return the start offset of the run that must receive a buffered record, or None to route it normally.
@@ -321,10 +330,10 @@ class ReplayQueue:
         If the replay found no start, this is the run whose start has expired, or `NOWHERE` if the run never existed.
         Orphan events also get `NOWHERE`.
         """
-        started = replay.parked.workflow_offset
-        if replay.parked.from_ms is not None:
+        started = replay.pending_replay.workflow_offset
+        if replay.pending_replay.from_ms is not None:
             return None
-        if record.offset in replay.strays:
+        if record.offset in replay.orphans:
             return NOWHERE
         if record.offset > replay.to_offset and replay.is_gone:
             return None
@@ -338,9 +347,13 @@ class ReplayQueue:
             return None
         return started if replay.is_gone else NOWHERE
 
-    def _parked_slot(self, replay: RunReplay) -> Slot | None:
+    def _waiting_slot(self, replay: RunReplay) -> Slot | None:
         held = self._slots.of(replay.key)
-        return next((s for s in held if s.parked is replay.parked), None) if has_pending_replay(held) else None
+        return (
+            next((s for s in held if s.pending_replay is replay.pending_replay), None)
+            if has_pending_replay(held)
+            else None
+        )
 
     def _is_requested_child(self, found: Slot, *, is_child: bool) -> bool:
         """Whether this is the requested child and it is not loaded yet.
@@ -357,7 +370,7 @@ class ReplayQueue:
         loaded were evicted and stay so.
         """
         is_held = self._slots.find(found.workflow_key, found.started) is not None
-        return not is_held and found.started > replay.parked.since_offset
+        return not is_held and found.started > replay.pending_replay.since_offset
 
     def _outdated_placeholder(self, found: Slot, workflow: Workflow) -> Slot | None:
         """Return the placeholder of a child that had not started, if the pass has a newer state of it.
@@ -366,11 +379,11 @@ class ReplayQueue:
         run that was resumed under the same announcement.
         """
         held = self._slots.find(found.workflow_key, found.started)
-        if held is None or held.parked is not None:
+        if held is None or held.pending_replay is not None:
             return None
         header = self._slots.hot(held).header
-        is_unborn = header.parent_link is not None and header.parent_link.is_placeholder
-        return held if is_unborn and header.applied_to < workflow.header.applied_to else None
+        is_placeholder = header.parent_link is not None and header.parent_link.is_placeholder
+        return held if is_placeholder and header.applied_to < workflow.header.applied_to else None
 
     def _attach(self, workflow: Workflow) -> Workflow:
         """Link a rebuilt workflow to the partition's contract cache and mark all of it for the next checkpoint."""

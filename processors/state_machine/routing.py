@@ -30,9 +30,9 @@ from amends.schemas.attributes.jobs import AFTER_RUN
 from amends.schemas.commands import Phase
 from amends.schemas.facts import (
     UNKNOWN_OFFSET,
-    Carry,
-    Fact,
+    LedgerEvent,
     Resolution,
+    Snapshot,
     StepEvent,
     UndoEvent,
     WorkflowEvent,
@@ -84,14 +84,18 @@ def is_past_grace(workflow: Workflow, at_ms: int, grace_ms: int) -> bool:
 
 
 def route_event(
-    slots: WorkflowStore, key: bytes, event: Fact, offset: int, at_ms: int, grace_ms: int
+    slots: WorkflowStore, key: bytes, event: LedgerEvent, offset: int, at_ms: int, grace_ms: int
 ) -> Slot | Unrouted:
     """Return the run that the event at `offset` belongs to, or a `Unrouted` if it belongs to no loaded run."""
     held = slots.of(key)
     if len(held) == 1 and type(event) in _OF_STEPS:  # fast path for nearly all events
         slot = held[0]
         workflow = slot.workflow
-        if workflow is not None and slot.parked is None and event.workflow_offset in (UNKNOWN_OFFSET, slot.started):
+        if (
+            workflow is not None
+            and slot.pending_replay is None
+            and event.workflow_offset in (UNKNOWN_OFFSET, slot.started)
+        ):
             header = workflow.header
             if header.phase in _OPEN and not header.superseded:
                 return slot
@@ -103,9 +107,9 @@ def route_event(
     named = event.workflow_offset
     if named != UNKNOWN_OFFSET and not starts:
         for slot in held:
-            if slot.started == named and slot.parked is None:
+            if slot.started == named and slot.pending_replay is None:
                 is_gone = slots.hot(slot).header.phase is NOT_STARTED
-                if is_gone and (has_pending_replay(held) or (isinstance(event, Carry) and is_last_part(event))):
+                if is_gone and (has_pending_replay(held) or (isinstance(event, Snapshot) and is_last_part(event))):
                     break  # later events must not overtake a snapshot that waits for another run's replay
                 return slot
     if isinstance(event, Resolution) and event.unread_offset is not None:
@@ -136,7 +140,7 @@ def find_redrive_target(slots: WorkflowStore, key: bytes, unread_offset: int) ->
 def find_newest_run(slots: WorkflowStore, key: bytes, offset: int) -> Slot | None:
     """Return the loaded run, open or closed, that was the newest of its id at `offset`."""
     for slot in reversed(slots.of(key)):
-        if slot.parked is None and slot.started != NOWHERE and is_in_use_at(slots.hot(slot).header, offset):
+        if slot.pending_replay is None and slot.started != NOWHERE and is_in_use_at(slots.hot(slot).header, offset):
             return slot
     return None
 
@@ -144,7 +148,7 @@ def find_newest_run(slots: WorkflowStore, key: bytes, offset: int) -> Slot | Non
 def find_later_runs(slots: WorkflowStore, run: Slot, at_ms: int, grace_ms: int) -> Iterator[Workflow]:
     """Yield the runs of an id that began after `run`, except those that may have been evicted by `at_ms`."""
     for slot in slots.of(run.workflow_key):
-        is_loaded_successor = slot.started > run.started and slot.parked is None
+        is_loaded_successor = slot.started > run.started and slot.pending_replay is None
         if is_loaded_successor and not is_past_grace(slots.hot(slot), at_ms, grace_ms):
             yield slots.hot(slot)
 
@@ -155,7 +159,7 @@ def is_in_use_at(header: Header, offset: int) -> bool:
 
 
 def has_pending_replay(held: tuple[Slot, ...]) -> bool:
-    return any(slot.parked is not None for slot in held)
+    return any(slot.pending_replay is not None for slot in held)
 
 
 def find_child_placeholder(slots: WorkflowStore, key: bytes, event: WorkflowEvent) -> Slot | None:
@@ -163,12 +167,12 @@ def find_child_placeholder(slots: WorkflowStore, key: bytes, event: WorkflowEven
     if event.status is not WorkflowStatus.STARTED:
         return None
     for slot in slots.of(key):
-        if slot.parked is None and child_side.is_placeholder_for(slots.hot(slot).header, event):
+        if slot.pending_replay is None and child_side.is_placeholder_for(slots.hot(slot).header, event):
             return slot
     return None
 
 
-def _follows_undone_run(slots: WorkflowStore, key: bytes, started: Fact, offset: int) -> bool:
+def _follows_undone_run(slots: WorkflowStore, key: bytes, started: LedgerEvent, offset: int) -> bool:
     newest = find_newest_run(slots, key, offset)
     if newest is None or started.attributes.get(AFTER_RUN) != str(newest.started):
         return False
@@ -177,12 +181,14 @@ def _follows_undone_run(slots: WorkflowStore, key: bytes, started: Fact, offset:
 
 def _route_parent_request(slots: WorkflowStore, held: tuple[Slot, ...], request: WorkflowEvent) -> Slot | Unrouted:
     """Route a parent's rollback request. A run with the same id under another parent is a different workflow."""
-    parked = has_pending_replay(held)
+    pending = has_pending_replay(held)
     for slot in reversed(held):
-        if slot.parked is None and child_side.is_asked(parent_link := slots.hot(slot).header.parent_link, request):
+        if slot.pending_replay is None and child_side.is_asked(
+            parent_link := slots.hot(slot).header.parent_link, request
+        ):
             # A started child's own events do not wait for the replay, so a buffered request would come too late.
-            return Unrouted.WAITING if parked and parent_link is not None and parent_link.is_placeholder else slot
-    return Unrouted.WAITING if parked else Unrouted.UNSEEN
+            return Unrouted.WAITING if pending and parent_link is not None and parent_link.is_placeholder else slot
+    return Unrouted.WAITING if pending else Unrouted.UNSEEN
 
 
 def _route_to_newest(
@@ -200,6 +206,6 @@ def _route_to_newest(
 
 def _with_unread(slots: WorkflowStore, held: tuple[Slot, ...], unread_offset: int) -> Slot | None:
     for slot in held:
-        if slot.parked is None and unread_offset in slots.hot(slot).header.replay.unread:
+        if slot.pending_replay is None and unread_offset in slots.hot(slot).header.replay.unread:
             return slot
     return None

@@ -11,14 +11,14 @@ from typing import NamedTuple, Protocol
 from amends.processors.model.state.step import Step
 from amends.processors.store.workflow_store import Slot
 from amends.schemas.contract import Contract
-from amends.schemas.facts import Fact
+from amends.schemas.facts import LedgerEvent
 
 
 class UndoOutcomeListener(Protocol):
     """Receives undo outcomes (`ended`) and operators' reports that a tool works again (`repaired`)."""
 
     def ended(
-        self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: Fact, at_ms: int
+        self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: LedgerEvent, at_ms: int
     ) -> None: ...
 
     def repaired(self, tool: str, by: str, at_ms: int) -> None: ...
@@ -31,7 +31,7 @@ class UndoEnded(NamedTuple):
     before: Step
     after: Step
     contract: Contract | None
-    fact: Fact
+    event: LedgerEvent
     at_ms: int
 
 
@@ -52,7 +52,9 @@ class UndoOutcomeBuffer:
         self._since_offset = since_offset
         self._buffered: list[UndoEnded | ToolFixed] = []
 
-    def ended(self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: Fact, at_ms: int) -> None:
+    def ended(
+        self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: LedgerEvent, at_ms: int
+    ) -> None:
         if self.offset >= self._since_offset:
             self._buffered.append(UndoEnded(slot, before, after, contract, event, at_ms))
 

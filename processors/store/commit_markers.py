@@ -1,7 +1,7 @@
 """Make the Faust engine's changelog consistent without transactions. No I/O.
 
 A zombie (a replaced process that has not noticed yet) can still write to this changelog. Every record therefore has a
-*version stamp* in a header, which gives the last ledger offset applied, the rebuild counter (`era`) and the writer. A
+*version stamp* in a header, which gives the last ledger offset applied, the rebuild counter and the writer. A
 checkpoint consists of its changes followed, once they are all acknowledged, by a *commit marker* (`seal`). The marker
 also names the application id.
 
@@ -46,18 +46,18 @@ class StateVersion(NamedTuple):
     """The version of a partition's state. Versions compare as tuples.
 
     Attributes:
-        era: The rebuild counter.
-        folded_to: The ledger offset of the last event applied, or -1.
+        rebuilds: The rebuild counter.
+        applied_to: The ledger offset of the last event applied, or -1.
         again: The number of earlier checkpoints at the same offset.
     """
 
-    era: int
-    folded_to: int
+    rebuilds: int
+    applied_to: int
     again: int = 0
 
-    def following(self, folded_to: int) -> StateVersion:
+    def following(self, applied_to: int) -> StateVersion:
         """Return the version of the next checkpoint."""
-        return StateVersion(self.era, folded_to, self.again + 1 if folded_to == self.folded_to else 0)
+        return StateVersion(self.rebuilds, applied_to, self.again + 1 if applied_to == self.applied_to else 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +104,7 @@ class ResolvedChangelog:
     state: dict[bytes, bytes]
     committed_version: StateVersion | None
     """Version of the highest commit marker, or None if there has been no checkpoint."""
-    era_max: int
+    rebuilds_max: int
     """The highest rebuild counter seen, committed or not, or -1 if the changelog is empty."""
     keys: frozenset[bytes]
     """Every key that has a record, including keys from before a rebuild."""
@@ -127,7 +127,7 @@ class _Entry(NamedTuple):
 class ChangelogResolver:
     """Consumes a changelog partition in order and determines the winning record of each key."""
 
-    era_max: int = -1
+    rebuilds_max: int = -1
     _commit_marker: VersionStamp | None = None
     _application_id: bytes = b""
     _last_commit_marker: VersionStamp | None = None
@@ -137,7 +137,7 @@ class ChangelogResolver:
 
     def take(self, key: bytes, value: Value, mark: VersionStamp) -> None:
         version = mark.version
-        self.era_max = max(self.era_max, version.era)
+        self.rebuilds_max = max(self.rebuilds_max, version.rebuilds)
         if key == COMMIT_MARKER_KEY:
             self._last_commit_marker = mark
             if self._commit_marker is None or version >= self._commit_marker.version:
@@ -164,7 +164,7 @@ class ChangelogResolver:
                 version = entry.mark.version
                 other = highest.get(entry.mark.writer)
                 if (
-                    committed_version.era <= version.era
+                    committed_version.rebuilds <= version.rebuilds
                     and version <= committed_version
                     and (other is None or version >= other.mark.version)
                 ):
@@ -196,7 +196,7 @@ class ChangelogResolver:
         return ResolvedChangelog(
             state,
             self.committed_version,
-            self.era_max,
+            self.rebuilds_max,
             frozenset(self._entries),
             again,
             contested,
@@ -207,7 +207,7 @@ class ChangelogResolver:
         committed_version = self.committed_version
         if committed_version is None or (winner is not None and len(entries) == 1):
             return False
-        marks = (entry.mark for entry in entries if entry.mark.version.era == committed_version.era)
+        marks = (entry.mark for entry in entries if entry.mark.version.rebuilds == committed_version.rebuilds)
         if winner is None:
             return any(True for _ in marks)
         return any(mark.version >= winner.mark.version and mark != winner.mark for mark in marks)
@@ -218,7 +218,9 @@ class ChangelogResolver:
         committed_version = self._commit_marker.version
         writer = self._commit_marker.writer
         covered = [
-            e for e in entries if e.mark.version <= committed_version and e.mark.version.era == committed_version.era
+            e
+            for e in entries
+            if e.mark.version <= committed_version and e.mark.version.rebuilds == committed_version.rebuilds
         ]
         if len(covered) < 2:
             return covered[0] if covered else None

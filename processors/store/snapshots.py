@@ -1,8 +1,8 @@
-"""Write and read snapshots (`Carry` events), which preserve an open workflow whose start is about to expire.
+"""Write and read snapshots, which preserve an open workflow whose start is about to expire.
 
 - Applying a snapshot to a loaded run only records that the snapshot exists.
 - A snapshot plus the later events gives the same state as a replay from the start. It holds the header, all steps,
-  their contracts and the idle gaps that still matter, as of the partition's `folded_to` offset.
+  their contracts and the idle gaps that still matter, as of the partition's `applied_to` offset.
 - A snapshot is compressed and split into parts, so a workflow of any length fits. The parts share the digest of the
   whole.
 
@@ -28,7 +28,7 @@ from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side
 from amends.schemas.attributes.lookups import DIGEST, PART, PARTS
-from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Fact, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import UNKNOWN_OFFSET, LedgerEvent, Snapshot, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
@@ -40,7 +40,7 @@ PART_BYTES_MAX = 600_000
 class RunSnapshot:
     """The decoded state in a snapshot."""
 
-    folded_to: int
+    applied_to: int
     header: Header
     steps: list[Step]
     contracts: list[bytes]
@@ -58,9 +58,9 @@ class RunSnapshot:
 
 
 def build_snapshot_events(
-    workflow: Workflow, contracts: PartitionContracts, idle_gaps: IdleGaps, folded_to: int, now_ms: int
-) -> list[Carry]:
-    """Return a workflow's snapshot as one or more events. `folded_to` is the partition's last applied offset."""
+    workflow: Workflow, contracts: PartitionContracts, idle_gaps: IdleGaps, applied_to: int, now_ms: int
+) -> list[Snapshot]:
+    """Return a workflow's snapshot as one or more events. `applied_to` is the partition's last applied offset."""
     header = workflow.header
     named = {step.contract for step in workflow.steps if step.contract}
     counting = IdleGaps(idle_gaps.last_at_ms, [gap for gap in idle_gaps.gaps if gap[0] > header.armed_at_ms])
@@ -74,10 +74,10 @@ def build_snapshot_events(
     parts = [packed[at : at + PART_BYTES_MAX] for at in range(0, len(packed), PART_BYTES_MAX)]
     name = digest(packed)[:16]
     return [
-        Carry(
+        Snapshot(
             workflow_id=header.workflow_id,
             workflow_offset=header.started_offset,
-            folded_to=folded_to,
+            folded_to=applied_to,
             state=part,
             timestamp_ms=now_ms,
             attributes={PART: str(number), PARTS: str(len(parts)), DIGEST: name},
@@ -98,23 +98,27 @@ class SnapshotAssembler:
     def take(self, record: LedgerRecord) -> None:
         """Process a record of this workflow id, ignoring anything but this run's snapshots."""
         try:
-            carry = decode(record.value, record)
+            snapshot = decode(record.value, record)
         except UnreadableRecord:
             return
-        if not isinstance(carry, Carry) or carry.workflow_offset != self.workflow_offset or not has_valid_parts(carry):
+        if (
+            not isinstance(snapshot, Snapshot)
+            or snapshot.workflow_offset != self.workflow_offset
+            or not has_valid_parts(snapshot)
+        ):
             return
-        parts = self._parts.setdefault(carry.attributes.get(DIGEST, ""), {})
-        parts[carry.attributes.get(PART, "0")] = carry.state
-        if len(parts) == int(carry.attributes.get(PARTS, "1")):
+        parts = self._parts.setdefault(snapshot.attributes.get(DIGEST, ""), {})
+        parts[snapshot.attributes.get(PART, "0")] = snapshot.state
+        if len(parts) == int(snapshot.attributes.get(PARTS, "1")):
             whole = b"".join(parts[number] for number in sorted(parts, key=int))
-            self._whole = {carry.folded_to: whole}  # only the newest is needed
+            self._whole = {snapshot.folded_to: whole}  # only the newest is needed
             self._parts.clear()
 
     def newest(self, ledger_start: int) -> RunSnapshot | None:
         """Return the newest complete snapshot, or None if there is none or events after it have expired."""
-        for folded_to, whole in self._whole.items():
-            if folded_to + 1 >= ledger_start:
-                return _unpack_snapshot(folded_to, whole)
+        for applied_to, whole in self._whole.items():
+            if applied_to + 1 >= ledger_start:
+                return _unpack_snapshot(applied_to, whole)
         return None
 
 
@@ -131,7 +135,7 @@ class SnapshotScan:
     """Append time of the oldest record."""
     refused: set[int] = field(default_factory=set)
     """Offsets of STARTEDs that began no run, and of the heartbeats sent while their agents awaited the reply."""
-    _carries: dict[tuple[bytes, int], SnapshotAssembler] = field(default_factory=dict)
+    _parts: dict[tuple[bytes, int], SnapshotAssembler] = field(default_factory=dict)
     _unnamed: dict[bytes, list[int]] = field(default_factory=dict)  # STARTEDs that no event has named yet
 
     def take(self, record: LedgerRecord) -> None:
@@ -142,14 +146,14 @@ class SnapshotScan:
             event = decode(record.value, record)
         except UnreadableRecord:
             return
-        if not isinstance(event, Fact) or record.key is None:
+        if not isinstance(event, LedgerEvent) or record.key is None:
             return
         self._note_start(record.key, event, record.offset)
-        if isinstance(event, Carry):
+        if isinstance(event, Snapshot):
             name = record.key, event.workflow_offset
-            self._carries.setdefault(name, SnapshotAssembler(*name)).take(record)
+            self._parts.setdefault(name, SnapshotAssembler(*name)).take(record)
 
-    def _note_start(self, key: bytes, event: Fact, offset: int) -> None:
+    def _note_start(self, key: bytes, event: LedgerEvent, offset: int) -> None:
         named = event.workflow_offset
         if child_side.may_begin(event):
             self._unnamed.setdefault(key, []).append(offset)
@@ -162,37 +166,37 @@ class SnapshotScan:
         else:
             self.refused.discard(named)
 
-    def idle_gaps_before(self, carried: RunSnapshot, folded_to: int) -> IdleGaps:
+    def idle_gaps_before(self, snapshot: RunSnapshot, applied_to: int) -> IdleGaps:
         """Return the snapshot's idle gaps up to the ledger's oldest record.
 
         Args:
-            folded_to: The offset just before the oldest record.
+            applied_to: The offset just before the oldest record.
         """
-        known = IdleGaps(carried.idle_gaps.last_at_ms, list(carried.idle_gaps.gaps))
-        if carried.folded_to == folded_to:
+        known = IdleGaps(snapshot.idle_gaps.last_at_ms, list(snapshot.idle_gaps.gaps))
+        if snapshot.applied_to == applied_to:
             known.record(self.first_at_ms)
         return IdleGaps(gaps=[gap for gap in known.gaps if gap[0] <= self.first_at_ms])
 
     def begun_before(self, ledger_start: int) -> Iterator[tuple[bytes, int, RunSnapshot]]:
         """Yield the workflow key, start offset and newest snapshot of each run whose start has expired."""
-        for (key, started), carries in sorted(self._carries.items(), key=lambda each: each[0]):
-            carried = carries.newest(ledger_start) if started < ledger_start else None
-            if carried is not None:
-                yield key, started, carried
+        for (key, started), snapshots in sorted(self._parts.items(), key=lambda each: each[0]):
+            snapshot = snapshots.newest(ledger_start) if started < ledger_start else None
+            if snapshot is not None:
+                yield key, started, snapshot
 
 
-def has_valid_parts(carry: Carry) -> bool:
+def has_valid_parts(snapshot: Snapshot) -> bool:
     """Whether a snapshot's part number and part count, if it has them, are numbers."""
-    numbers = carry.attributes.get(PART, "0"), carry.attributes.get(PARTS, "1")
+    numbers = snapshot.attributes.get(PART, "0"), snapshot.attributes.get(PARTS, "1")
     return all(text.isdecimal() and len(text) < 10 for text in numbers)
 
 
-def _unpack_snapshot(folded_to: int, packed: bytes) -> RunSnapshot | None:
+def _unpack_snapshot(applied_to: int, packed: bytes) -> RunSnapshot | None:
     try:
         state = json.loads(zlib.decompress(packed))
         idle_gaps, _ = changelog.decode_partition(state["silences"].encode())
         return RunSnapshot(
-            folded_to,
+            applied_to,
             changelog.decode_header(state["header"].encode()),
             [changelog.decode_step(data.encode()) for data in state["steps"]],
             [base64.b64decode(data) for data in state["contracts"]],

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import insort
 
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.rules.interrupted_turns import is_answered
 from amends.schemas.rules.threads import (
     OLDER_TURNS_MAX,
@@ -21,7 +21,7 @@ from amends.schemas.rules.undo_requests import Offer, read_offer
 _NO_OFFER = Offer(0, None, 0, thread="", message="", continues="", intent=None, is_edited=False)
 
 
-def with_displaced(history: ThreadHistory, task: Task, status: WorkflowEcho | None, latest_ms: int) -> ThreadHistory:
+def with_displaced(history: ThreadHistory, task: Task, status: StatusRecord | None, latest_ms: int) -> ThreadHistory:
     """Return the history after a task has left the index. Its entry expires by `latest_ms`."""
     turns = [each for each in history.turns if each.workflow_id != task.workflow_id]
     if status is None:  # it was open, so its changes are unknown
@@ -44,7 +44,7 @@ def with_displaced(history: ThreadHistory, task: Task, status: WorkflowEcho | No
     return history._replace(turns=tuple(turns))
 
 
-def without_oldest(history: ThreadHistory, listed: list[WorkflowEcho], now_ms: int) -> ThreadHistory:
+def without_oldest(history: ThreadHistory, listed: list[StatusRecord], now_ms: int) -> ThreadHistory:
     """Drop the turns that have expired or exceed the limit. One stays while it can be in an earlier turn's way.
 
     Args:
@@ -59,7 +59,7 @@ def without_oldest(history: ThreadHistory, listed: list[WorkflowEcho], now_ms: i
     return ThreadHistory(turns, forgotten_to)
 
 
-def _is_spent(oldest: OlderTurn, listed: list[WorkflowEcho], now_ms: int) -> bool:
+def _is_spent(oldest: OlderTurn, listed: list[StatusRecord], now_ms: int) -> bool:
     """Return whether the time to undo has passed for a turn, and for each earlier one in the index."""
     earlier = (read_offer(each) for each in listed if order_of(each) < oldest.order)
     return oldest.until_ms < now_ms and all(offer.until_ms < now_ms for offer in earlier if offer)

@@ -19,7 +19,7 @@ from amends.processors.store.changelog import HISTORY_PREFIX, THREAD_PREFIX
 from amends.processors.store.thread_history import with_displaced, without_oldest
 from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import OFFER
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.rules.threads import (
     CLOSED_TASKS_MAX,
     NEWEST_KEPT,
@@ -215,7 +215,7 @@ def _is_idle(task: Task) -> bool:
     return status is not None and NO_EFFECTS in status.attributes
 
 
-def _read_status(task: Task) -> WorkflowEcho | None:
+def _read_status(task: Task) -> StatusRecord | None:
     with suppress(UnreadableRecord):
-        return decode_as(WorkflowEcho, task.status) if task.status else None
+        return decode_as(StatusRecord, task.status) if task.status else None
     return None

@@ -43,7 +43,7 @@ class Slot:
     steps: list[bytes | None] = field(default_factory=list)
     workflow: Workflow | None = None
     sent: SentRecords | None = None
-    parked: PendingReplay | None = None
+    pending_replay: PendingReplay | None = None
     """Set while the run awaits a replay. Its state is unknown until then."""
     is_finished: bool = False
     """Whether nothing in the run was open when its decoded form was last dropped. Restored runs are not marked."""
@@ -113,7 +113,7 @@ class WorkflowStore:
         else:
             del self._held[slot.workflow_key]
         self._cool.pop(slot, None)
-        slot.header = slot.workflow = slot.sent = slot.parked = None
+        slot.header = slot.workflow = slot.sent = slot.pending_replay = None
         slot.steps = []
 
     def _insert(self, slot: Slot) -> None:
@@ -170,9 +170,9 @@ class WorkflowStore:
                 slot.header, slot.steps = self._read(slot.stored)
             if slot.header is None:
                 continue
-            slot.parked = changelog.decode_pending_replay(slot.header)
+            slot.pending_replay = changelog.decode_pending_replay(slot.header)
             header = None
-            if slot.parked is not None:
+            if slot.pending_replay is not None:
                 slot.header = None
             else:
                 header = changelog.decode_header(slot.header)

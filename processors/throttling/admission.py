@@ -36,7 +36,7 @@ from amends.processors.throttling.tool_outages import ToolOutages
 from amends.schemas._record import Record
 from amends.schemas.commands import Command, Incident, UndoCommand, UndoEntry
 from amends.schemas.contract import Contract, UndoTerms, lane_of
-from amends.schemas.facts import CHANGED_SINCE, Fact, UndoEvent
+from amends.schemas.facts import CHANGED_SINCE, LedgerEvent, UndoEvent
 from amends.schemas.rules.retries import OUTAGE_MAX_MS
 
 ERROR_CHARACTERS = 500
@@ -64,9 +64,9 @@ class Admission:
         has_undos_of: Returns whether any undo of a tool still waits, including those that an operator must decide.
     """
 
-    def __init__(self, terms: PartitionConfig, partition: int, has_undos_of: Callable[[str], bool]) -> None:
+    def __init__(self, config: PartitionConfig, partition: int, has_undos_of: Callable[[str], bool]) -> None:
         self._has_undos_of = has_undos_of
-        self._terms = terms
+        self._config = config
         self._partition = partition
         self._tools: dict[str, Limiter] = {}
         self._lanes: dict[str, Limiter] = {}
@@ -85,7 +85,7 @@ class Admission:
         """The tools with an open breaker and an open incident. A rollback goes on around their steps."""
         self.replanned: list[Slot] = []
         """The waiting runs whose tool has just gone down or come back. The caller drains this list."""
-        self.inquiries = ReconciliationLimits(terms, partial(self._passes, mine=None, has_permit=False))
+        self.inquiries = ReconciliationLimits(config, partial(self._passes, mine=None, has_permit=False))
 
     # --- breakers ---------------------------------------------------------------------------------------------------
 
@@ -98,7 +98,9 @@ class Admission:
             if limiter.breaker != stored:
                 self._changed[limiter] = None
 
-    def ended(self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: Fact, at_ms: int) -> None:
+    def ended(
+        self, slot: Slot, before: Step, after: Step, contract: Contract | None, event: LedgerEvent, at_ms: int
+    ) -> None:
         """Update the tool's breaker if this change to an undo is a failure or a success."""
         undo = after.undo
         was = before.undo or BLANK_UNDO
@@ -110,8 +112,8 @@ class Admission:
             limiter = self._tool(after.tool_name, contract)
             error = undo.failures.last_error[:ERROR_CHARACTERS]
             name = slot.key.decode()
-            terms = limiter.breaker_terms
-            found = circuit_breaker.after_failure(limiter.breaker, name, was.opened_at_ms, at_ms, error, terms)
+            config = limiter.breaker_config
+            found = circuit_breaker.after_failure(limiter.breaker, name, was.opened_at_ms, at_ms, error, config)
             self._set_breaker(limiter, found)
         elif undo.state in CLOSED_UNDO and isinstance(event, UndoEvent):
             limiter = self._tool(after.tool_name, contract)
@@ -126,7 +128,7 @@ class Admission:
 
         That happens under Faust, which sends incidents ahead of its checkpoints, as releases up to 0.8.0 did.
         """
-        due = (step.outage.reported_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker))
+        due = (step.outage.reported_at_ms, circuit_breaker.incident_due_ms(limiter.breaker, self._config.breaker))
         if not limiter.breaker.announced and any(due_ms and due_ms < at_ms for due_ms in due):
             self._set_breaker(limiter, dataclasses.replace(limiter.breaker, announced=1))
 
@@ -178,7 +180,7 @@ class Admission:
             breaker = circuit_breaker.after_last_undo_ended(breaker)
         # A probe that a breaker holds back has not failed itself, so it never becomes overdue.
         holding = (each.breaker for each in self.inquiries.of_tool(limiter.name) if each.breaker.is_open and each.queue)
-        due = [each.opened_at_ms + self._terms.breaker.incident_ms for each in holding]
+        due = [each.opened_at_ms + self._config.breaker.incident_ms for each in holding]
         is_overdue = any(at_ms and at_ms <= now_ms for at_ms in (*due, self.outages.runs[limiter.name].next_ms()))
         is_reported = breaker.announced and not breaker.mended_by
         if is_reported and self.outages.runs[limiter.name]:
@@ -216,7 +218,7 @@ class Admission:
         return sum(map(len, self._list_queues(limiter)))
 
     def _incident_due_ms(self, limiter: Limiter) -> int | None:
-        at_ms = circuit_breaker.incident_due_ms(limiter.breaker, self._terms.breaker)
+        at_ms = circuit_breaker.incident_due_ms(limiter.breaker, self._config.breaker)
         if at_ms is not None or not limiter.breaker.announced or limiter not in self._counted:
             return at_ms
         waiting, counted_at_ms = self._counted[limiter]
@@ -339,7 +341,7 @@ class Admission:
         if len(commands) > 1:  # or else a failing undo would use each turn that its untried sibling has earned
             commands = sorted(commands, key=partial(_find_priority, workflow))
         for command in commands:
-            if isinstance(command, UndoCommand) and command.lane in self._terms.lanes:
+            if isinstance(command, UndoCommand) and command.lane in self._config.lanes:
                 head = command.entries[0]
                 if fresh.get((head.step_id, head.generation, head.attempt), 0) <= now_ms:
                     if not heads:
@@ -418,7 +420,7 @@ class Admission:
         assert contract is not None
         if not can_be_tried_again(contract.undo or _NO_TERMS, contract, now_ms, now_ms + OUTAGE_MAX_MS // 2):
             return False  # if the try got no answer, its key could expire before the service returns
-        reported_at_ms = limiter.breaker.opened_at_ms + self._terms.breaker.incident_ms
+        reported_at_ms = limiter.breaker.opened_at_ms + self._config.breaker.incident_ms
         return any(each.state is ATTEMPT_SUCCEEDED and each.ended_at_ms > reported_at_ms for each in step.attempts)
 
     def _replace(self, slot: Slot, before: list[UndoPermit], *, is_parallel: bool) -> None:
@@ -538,7 +540,7 @@ class Admission:
         limiter = self._lanes.get(name)
         if limiter is None:
             limiter = self._lanes[name] = Limiter(name, 0)
-            limiter.bound(self._terms.of_lane())
+            limiter.bound(self._config.of_lane())
         return limiter
 
     def _tool(self, name: str, contract: Contract | None) -> Limiter:
@@ -555,15 +557,15 @@ class Admission:
 
     def _bound(self, limiter: Limiter, undo: UndoTerms | None) -> None:
         """Set a tool's limits from its contract, falling back on the processor's settings."""
-        terms = self._terms
+        config = self._config
         own = undo or _NO_TERMS
         limiter.terms = undo
         limiter.lane = own.lane
-        limiter.bound(terms.of_tool(undo))
-        limiter.breaker_terms = terms.breaker
+        limiter.bound(config.of_tool(undo))
+        limiter.breaker_config = config.breaker
         if own.breaker_failures is not None:
-            limiter.breaker_terms = dataclasses.replace(terms.breaker, failures=own.breaker_failures)
-        limiter.grows = limiter.breaker_terms.failures > 0
+            limiter.breaker_config = dataclasses.replace(config.breaker, failures=own.breaker_failures)
+        limiter.grows = limiter.breaker_config.failures > 0
 
 
 def _find_priority(workflow: Workflow, command: Command) -> QueuePriority:

@@ -129,7 +129,7 @@ class Limiter:
     terms: UndoTerms | None = None
     """For a tool, the undo options from which its limits were taken."""
     breaker: Breaker = CLOSED
-    breaker_terms: BreakerConfig = field(default_factory=BreakerConfig)
+    breaker_config: BreakerConfig = field(default_factory=BreakerConfig)
     taken: int = 0
     queue: WaitQueue = field(default_factory=WaitQueue)
     called: Slot | None = None

@@ -26,7 +26,7 @@ from amends.schemas.attributes.lanes import WITHDRAWN
 from amends.schemas.attributes.workflows import RELEASE, TENANT
 from amends.schemas.commands import Command, Incident, IncidentState, UndoCommand
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import UNKNOWN_OFFSET, Carry, Resolution, Timeout, TimeoutKind, WorkflowEvent
+from amends.schemas.facts import UNKNOWN_OFFSET, Resolution, Snapshot, Timeout, TimeoutKind, WorkflowEvent
 from amends.schemas.rules.blocks import list_matching_blocks
 from amends.schemas.rules.incident_decisions import BLOCKED_KIND, PAUSED_KIND
 from amends.schemas.rules.lane_reports import NEVER_ARMED
@@ -119,15 +119,15 @@ class Pauses:
 
     # --- restore and snapshots --------------------------------------------------------------------------------------
 
-    def recall(self, carry: Carry) -> None:
+    def recall(self, snapshot: Snapshot) -> None:
         """Note a snapshot that the scan of a truncated ledger has found."""
-        if (incident := _unpack(carry)) is not None:
-            self._recalled.append((carry.folded_to, incident))
+        if (incident := _unpack(snapshot)) is not None:
+            self._recalled.append((snapshot.folded_to, incident))
 
-    def restored(self, folded_to: int) -> None:
+    def restored(self, applied_to: int) -> None:
         """Load the pauses from the changelog, and from snapshots those that began before the ledger does."""
         for as_of, incident in self._recalled:
-            if incident.folded_to <= folded_to <= as_of and self._incidents.get(incident.incident_id) is None:
+            if incident.folded_to <= applied_to <= as_of and self._incidents.get(incident.incident_id) is None:
                 self._incidents.put(incident)
         self._recalled = []
         for incident in self._incidents.open_of_kind(PAUSED_KIND) + self._incidents.open_of_kind(BLOCKED_KIND):
@@ -139,18 +139,18 @@ class Pauses:
         after_ms = self._config.carry_after_ms
         return min(self.active.values()) + after_ms if self.active and after_ms is not None else None
 
-    def snapshots(self, folded_to: int, now_ms: int) -> Iterator[Carry]:
+    def snapshots(self, applied_to: int, now_ms: int) -> Iterator[Snapshot]:
         """Yield the snapshots that are due. Each repeats until it appears in the ledger."""
         after_ms = self._config.carry_after_ms
         for target, since_ms in list(self.active.items()):
             incident = self._incidents.get(target.incident_id)
             if incident is not None and after_ms is not None and since_ms + after_ms <= now_ms:
-                self.active[target] = now_ms - after_ms + self._config.carry_again_ms
-                yield Carry("", UNKNOWN_OFFSET, folded_to, encode(incident), now_ms)
+                self.active[target] = now_ms - after_ms + self._config.snapshot_again_ms
+                yield Snapshot("", UNKNOWN_OFFSET, applied_to, encode(incident), now_ms)
 
-    def snapshot_written(self, carry: Carry, at_ms: int) -> None:
+    def snapshot_written(self, snapshot: Snapshot, at_ms: int) -> None:
         """Note that a snapshot has appeared in the ledger."""
-        incident = _unpack(carry)
+        incident = _unpack(snapshot)
         target = None if incident is None else target_of(incident)
         if target is not None and target in self.active:
             self.active[target] = at_ms
@@ -169,7 +169,7 @@ def withdrawals(workflow: Workflow, target: Target, at_ms: int) -> Iterator[Time
         if may_be_resent or (undo is not None and undo.state is UNDO_DUE):
             yield Timeout(
                 header.workflow_id,
-                TimeoutKind.LADDER if may_be_resent else TimeoutKind.WINDOW,
+                TimeoutKind.RECONCILIATION if may_be_resent else TimeoutKind.WINDOW,
                 header.epoch,
                 NEVER_ARMED,
                 at_ms,
@@ -180,9 +180,9 @@ def withdrawals(workflow: Workflow, target: Target, at_ms: int) -> Iterator[Time
             )
 
 
-def _unpack(carry: Carry) -> Incident | None:
+def _unpack(snapshot: Snapshot) -> Incident | None:
     with suppress(UnreadableRecord):
-        incident = decode_as(Incident, carry.state)
+        incident = decode_as(Incident, snapshot.state)
         target = target_of(incident)
         if target is not None and (incident.kind, incident.incident_id) == (target.incident_kind, target.incident_id):
             return incident if incident.version % 2 and 0 < incident.version < _VERSION_MAX else None

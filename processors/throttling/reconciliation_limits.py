@@ -54,7 +54,7 @@ class ReconciliationLimits:
     """
 
     def __init__(self, config: PartitionConfig, passes: Callable[[Limiter, Slot, QueuePriority, int], bool]) -> None:
-        self._terms = config
+        self._config = config
         self._passes = passes
         self._limiters: dict[str, dict[tuple[str, LimitShare], Limiter]] = {}  # by tool; "" has those of lanes
         self._held: dict[Slot, dict[int, _Permit]] = {}  # by step number, earliest expiry first
@@ -82,10 +82,10 @@ class ReconciliationLimits:
             fresh: When each sent command is due to be repeated, by `command_name`.
         """
         held = self._held.setdefault(slot, {})
-        until_ms = now_ms + self._terms.command_repeat_ms
+        until_ms = now_ms + self._config.command_repeat_ms
         new: dict[int, Step] = {}
         for index, command in enumerate(commands):
-            if isinstance(command, UndoCommand) or command.lane not in self._terms.lanes:
+            if isinstance(command, UndoCommand) or command.lane not in self._config.lanes:
                 continue
             step = workflow.steps[workflow.by_id[command.step_id]]
             if fresh.get(command_name(command), 0) <= now_ms and not _repeat(slot, held, step, now_ms, until_ms):
@@ -106,7 +106,7 @@ class ReconciliationLimits:
             rank = LAST_RANK if is_doubted_refusal(step) else int(step.outage.overdue_at_ms > 0)
             turns = {gate: QueuePriority(rank, since_ms.get(gate, now_ms), started) for gate in gates}
             if all(self._passes(gate, slot, turn, now_ms) for gate, turn in turns.items()):
-                until_ms = now_ms + self._terms.command_repeat_ms
+                until_ms = now_ms + self._config.command_repeat_ms
                 self._held[slot][step.number] = _Permit(_answer_counts(step), now_ms, until_ms, gates)
                 for limiter in gates:
                     limiter.take()
@@ -134,7 +134,7 @@ class ReconciliationLimits:
         contract = workflow.contract_of(step)
         assert contract is not None
         lane = lane_of(contract)
-        config = self._terms
+        config = self._config
         is_refusal = is_doubted_refusal(step)
         name = step.tool_name + _REFUSALS if is_refusal else step.tool_name
         of_tool = self._limiter(lane, name, config.of_tool(contract.undo))
@@ -146,7 +146,7 @@ class ReconciliationLimits:
     def _limiter(self, lane: str, tool: str, share: LimitShare) -> Limiter:
         limiters = self._limiters.setdefault(tool, {})
         if (lane, share) not in limiters:
-            limiters[lane, share] = Limiter(tool or lane, 0, breaker_terms=self._terms.breaker)
+            limiters[lane, share] = Limiter(tool or lane, 0, breaker_config=self._config.breaker)
             limiters[lane, share].bound(share)
         return limiters[lane, share]
 
@@ -191,7 +191,7 @@ def _end(slot: Slot, step: Step, permit: _Permit, now_ms: int) -> None:
     _release(slot, step.number, permit, took=is_answered and not step.outage.overdue_at_ms)
     if is_answered and step.outage.overdue_at_ms:
         run = slot.key.decode()
-        limiter.set_breaker(after_failure(limiter.breaker, run, permit.sent_at_ms, now_ms, "", limiter.breaker_terms))
+        limiter.set_breaker(after_failure(limiter.breaker, run, permit.sent_at_ms, now_ms, "", limiter.breaker_config))
     elif is_answered:
         limiter.set_breaker(after_success(limiter.breaker, now_ms))
 

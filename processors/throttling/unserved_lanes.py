@@ -130,7 +130,7 @@ class UnservedLanes:
 
     # --- opening ----------------------------------------------------------------------------------------------------
 
-    def proposals(self, folded_to: int, now_ms: int) -> Iterator[Timeout]:
+    def proposals(self, applied_to: int, now_ms: int) -> Iterator[Timeout]:
         """Yield a Timeout for each lane that has been suspect for long enough, under the key of a run that waits."""
         for name, lane in list(self._suspect.items()):
             if (found := self._suspicion(name, lane)) is None:
@@ -150,7 +150,7 @@ class UnservedLanes:
                     workflow_offset=slot.started,
                     step_id=step_id,
                     timestamp_ms=now_ms,
-                    attributes={UNSERVED: name, CAUSE: cause, AS_OF: str(folded_to)},
+                    attributes={UNSERVED: name, CAUSE: cause, AS_OF: str(applied_to)},
                 )
 
     def _suspicion(self, name: str, lane: _Lane) -> tuple[int, str, Slot, str] | None:

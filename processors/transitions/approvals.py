@@ -24,7 +24,7 @@ from amends.schemas.attributes.incidents import (
     REQUESTED_OFFSET,
     UNTIL_MS,
 )
-from amends.schemas.commands import ToldApproval
+from amends.schemas.commands import ApprovalReport
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import Party, Resolution, StepEvent, StepStatus
 from amends.schemas.rules import approvals
@@ -101,7 +101,7 @@ def close_lapsed_requests(workflow: Workflow, at_ms: int) -> None:
         workflow.put(call_attempts.without_incident(step, APPROVAL_INCIDENT, at_ms, "the request is obsolete"))
 
 
-def approvals_for_status(workflow: Workflow) -> tuple[ToldApproval, ...]:
+def approvals_for_status(workflow: Workflow) -> tuple[ApprovalReport, ...]:
     """Return the approvals for the status record: this epoch's requests and grants, and all rejections.
 
     If there are too many, the newest are kept. Those of open calls are always kept, because an agent that finds no

@@ -38,17 +38,17 @@ from amends.processors.model.step_queries import (
 from amends.processors.steps.reconciliation import ReconciliationStage, next_reconciliation_stage
 from amends.schemas.attributes.children import (
     AS_OF,
+    CHILD_NOT_STARTED,
     CHILD_STARTED_OFFSET,
     NEEDS_CHECK,
     RECOUNTED,
     RESIDUE,
     SINCE_MS,
-    UNBORN,
 )
 from amends.schemas.attributes.decisions import DESTROYED_NOTHING
 from amends.schemas.attributes.workflows import ON_EXISTING
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Fact, Party, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import LedgerEvent, Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.ownership import ACQUIRE, RESUME
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.shared_work import Verdict
@@ -61,7 +61,7 @@ ANNOUNCED_MAX = 64
 """How many CHILD_STARTED offsets are stored per child. The parent writes one each time it resumes the child."""
 
 
-def is_request(event: Fact) -> bool:
+def is_request(event: LedgerEvent) -> bool:
     """Whether this event is a parent's rollback request to its child."""
     return (
         isinstance(event, WorkflowEvent)
@@ -72,7 +72,7 @@ def is_request(event: Fact) -> bool:
     )
 
 
-def may_begin(event: Fact) -> bool:
+def may_begin(event: LedgerEvent) -> bool:
     """Whether this event is a STARTED that can begin a new workflow run.
 
     When a parent returns to an existing child, the STARTED names that run and is routed like any other event.
@@ -124,7 +124,7 @@ def looked_for_from_ms(announced_at_ms: int) -> int:
     return max(0, announced_at_ms - CLOCKS_MS)
 
 
-def announced_at_ms(event: Fact) -> int | None:
+def announced_at_ms(event: LedgerEvent) -> int | None:
     """Return when the parent announced the child that a STARTED begins, or None if unstated or not a child."""
     if not isinstance(event, WorkflowEvent) or event.status is not WorkflowStatus.STARTED:
         return None
@@ -226,15 +226,17 @@ def build_answer(workflow: Workflow, parent_link: ParentLink, ask: ParentRequest
         child_workflow_id=header.workflow_id,
         closed_as=ask.answer,
         timestamp_ms=now_ms,
-        attributes={**attributes, UNBORN: "true"} if parent_link.is_placeholder and not is_gone(header) else attributes,
+        attributes={**attributes, CHILD_NOT_STARTED: "true"}
+        if parent_link.is_placeholder and not is_gone(header)
+        else attributes,
         relative_calls=list_calls(workflow),
     )
 
 
-def _with_answer(ask: ParentRequest, current_answer: str, folded_to: int) -> ParentRequest:
+def _with_answer(ask: ParentRequest, current_answer: str, applied_to: int) -> ParentRequest:
     is_reopened = ask.answer not in ("", SUCCEEDED.value)
     word = current_answer or (Phase.TURNED.value if is_reopened else ask.answer)
-    return ask if word == ask.answer else ask._replace(answer=word, as_of=folded_to)
+    return ask if word == ask.answer else ask._replace(answer=word, as_of=applied_to)
 
 
 def _current_answer(workflow: Workflow) -> str:

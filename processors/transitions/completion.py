@@ -16,7 +16,7 @@ from amends.processors.aggregate.skipped_work import list_skipped_tools
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import named_records
 from amends.processors.model.state.base import truncate_text
-from amends.processors.model.state.header import FINISHING, SUCCEEDED, TURNED_PHASES
+from amends.processors.model.state.header import FINISHING, ROLLBACK_PHASES, SUCCEEDED
 from amends.processors.model.state.step import ABSENT, NO_EFFECT, PRESENT, AttemptState, Step
 from amends.processors.model.state.undo import UNDO_LOSS
 from amends.processors.model.step_queries import call_status, find_recheck_ms, stays_on_request
@@ -51,7 +51,7 @@ def close(workflow: Workflow, offset: int, at_ms: int) -> None:
         _report_duplicates(workflow, offset, at_ms)
     elif workflow.header.is_reviewing:  # a rollback takes over the handled requests
         set_reviewing(workflow, _has_rechecks(workflow))
-    if workflow.header.phase not in TURNED_PHASES:
+    if workflow.header.phase not in ROLLBACK_PHASES:
         if workflow.header.relatives.sharing is not None:  # an operator may have decided to keep it
             child_side.answer(workflow)
         return

@@ -21,7 +21,7 @@ from enum import StrEnum
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.policy import finish_due_ms, is_being_finished, lease_due_ms
 from amends.processors.model.state.base import truncate_text
-from amends.processors.model.state.header import FINISHING, RUNNING, SUCCEEDED, TURNED_PHASES, Header
+from amends.processors.model.state.header import FINISHING, ROLLBACK_PHASES, RUNNING, SUCCEEDED, Header
 from amends.schemas.commands import Phase
 from amends.schemas.facts import Party, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
 from amends.schemas.inputs.durations import spell_duration
@@ -52,7 +52,7 @@ TABLE: dict[tuple[Phase, Signal], Action] = {
     (FINISHING, Signal.REQUEST): Action.TURN,
     (SUCCEEDED, Signal.FAILURE): Action.INCIDENT,
     (SUCCEEDED, Signal.REQUEST): Action.TURN,
-    **{(phase, Signal.REQUEST): Action.TURN for phase in TURNED_PHASES},
+    **{(phase, Signal.REQUEST): Action.TURN for phase in ROLLBACK_PHASES},
 }
 
 

@@ -21,7 +21,7 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.transitions import rollback
 from amends.schemas._record import replace
 from amends.schemas.contract import Effect
-from amends.schemas.facts import MISSING_CREDENTIAL, Fact, Party, StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import MISSING_CREDENTIAL, LedgerEvent, Party, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import FailedBy, PastPivot
 from amends.schemas.rules.savepoints import PARTIAL_ROLLBACKS_MAX
 from amends.schemas.rules.versions import RULES_OF_1_0
@@ -91,7 +91,7 @@ def take_over(workflow: Workflow, instance: str, at_ms: int) -> None:
         workflow.without_incident("unfinished", at_ms, f"resumed by {instance or 'an agent'}")
 
 
-def is_agent_active(header: Header, event: Fact) -> bool:
+def is_agent_active(header: Header, event: LedgerEvent) -> bool:
     """Whether an event shows that an agent is working in the current epoch.
 
     Heartbeats and FAILED do not, because an agent stamps them with whichever epoch the status record shows.

@@ -48,13 +48,13 @@ from amends.processors.steps.undo_attempts import with_undo_due
 from amends.schemas._record import replace
 from amends.schemas.attributes.children import (
     AS_OF,
+    CHILD_NOT_STARTED,
     CHILD_STARTED_OFFSET,
     NEEDS_CHECK,
     QUEUED_BY,
     RECOUNTED,
     RESIDUE,
     SINCE_MS,
-    UNBORN,
 )
 from amends.schemas.attributes.decisions import DESTROYED_NOTHING
 from amends.schemas.attributes.lookups import CHILD_SKIPS
@@ -128,14 +128,14 @@ def answered(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) 
     as_of = int_attribute(event, AS_OF)
     if step is None or step.child is None or step.number not in workflow.marked or end is None:
         return None
-    if end is UNDONE and UNBORN in event.attributes:
+    if end is UNDONE and CHILD_NOT_STARTED in event.attributes:
         end = UNDO_NOTHING
     undo = step.undo or Undo()
     before = step.child.closed_as
-    was_unborn = undo.state is UNDO_NOTHING and before == Phase.COMPENSATED.value
+    was_placeholder = undo.state is UNDO_NOTHING and before == Phase.COMPENSATED.value
     is_kept = event.closed_as == SUCCEEDED.value
     has_begun = is_kept or end is not UNDO_NOTHING
-    had_begun = bool(before) and not was_unborn
+    had_begun = bool(before) and not was_placeholder
     if (has_begun, as_of) < (had_begun, step.child.as_of):  # a child that started wins, then the newer answer
         return None
     updated = replace(step, child=step.child._replace(closed_as=event.closed_as or "", as_of=as_of))

@@ -29,7 +29,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.amounts import with_amount
 from amends.processors.model.idle_gaps import IdleGaps
 from amends.processors.model.state.base import NOWHERE, truncate_text
-from amends.processors.model.state.header import NOT_STARTED, RUNNING, SUCCEEDED, TURNED_PHASES
+from amends.processors.model.state.header import NOT_STARTED, ROLLBACK_PHASES, RUNNING, SUCCEEDED
 from amends.processors.model.state.step import ABSENT, UNKNOWN, Step
 from amends.processors.model.step_queries import call_status, find_open_incident, is_doubted_refusal
 from amends.processors.steps import call_attempts, operator_decisions, outages, undo_attempts, undo_edits
@@ -60,11 +60,11 @@ from amends.schemas.contract import Effect
 from amends.schemas.facts import (
     REQUEST_NOT_ALLOWED,
     UNKNOWN_OFFSET,
-    Carry,
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     StepStatus,
     Timeout,
@@ -93,7 +93,9 @@ UNREAD_MAX = 64
 """How many offsets of unreadable records are stored per workflow. Further ones are only counted."""
 
 
-def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_ms: int, idle_gaps: IdleGaps) -> None:
+def apply_event(
+    workflow: Workflow, event: LedgerEvent, contract: str, offset: int, at_ms: int, idle_gaps: IdleGaps
+) -> None:
     """Apply the event at `offset`, appended at `at_ms`, to the workflow. An offset already applied is ignored.
 
     Args:
@@ -112,7 +114,7 @@ def apply_event(workflow: Workflow, event: Fact, contract: str, offset: int, at_
         if header.lease.awaits_agent and failure_policy.is_agent_active(header, event):
             failure_policy.take_over(workflow, header.lease.instance, at_ms)
         if header.incidents:
-            _close_silence_incident(workflow, at_ms)
+            _close_silent_agent_incident(workflow, at_ms)
     else:
         workflow.put_progress(replace(header, applied_to=offset))
     if type(event) is WorkflowEvent:
@@ -204,7 +206,7 @@ def was_read(workflow: Workflow, unread_offset: int, at_ms: int, by: str) -> Non
 # --- ownership of events ----------------------------------------------------------------------------------------------
 
 
-def _belongs(workflow: Workflow, event: Fact, offset: int, at_ms: int) -> bool:
+def _belongs(workflow: Workflow, event: LedgerEvent, offset: int, at_ms: int) -> bool:
     header = workflow.header
     if header.phase is not NOT_STARTED and event.workflow_offset in (header.started_offset, UNKNOWN_OFFSET):
         return True
@@ -222,7 +224,7 @@ def _belongs(workflow: Workflow, event: Fact, offset: int, at_ms: int) -> bool:
     return False
 
 
-def _renews(workflow: Workflow, event: Fact, at_ms: int) -> bool:
+def _renews(workflow: Workflow, event: LedgerEvent, at_ms: int) -> bool:
     """Whether this event renews the heartbeat lease.
 
     Any event from an agent in the current epoch does, even if another agent has since resumed the workflow. So does a
@@ -246,7 +248,7 @@ def _renews(workflow: Workflow, event: Fact, at_ms: int) -> bool:
     return event.epoch < header.epoch and named != "" and truncate_text(named) == header.lease.instance
 
 
-def _close_silence_incident(workflow: Workflow, at_ms: int) -> None:
+def _close_silent_agent_incident(workflow: Workflow, at_ms: int) -> None:
     """Close the `agent_silent` incident, if any, because the agent has written again."""
     if find_open_incident(workflow.header.incidents, "agent_silent") is not None:
         workflow.without_incident("agent_silent", at_ms, "the agent")
@@ -292,7 +294,7 @@ def _apply_step_event(workflow: Workflow, event: StepEvent, contract: str, offse
     if needs_approval or after.approval is not None:
         after = approvals.after_step_event(workflow, after, event, offset, at_ms)
     # The agent of a late call needs a new status even if the rollback has ended or may wait for an operator.
-    has_rollback_stopped = workflow.header.phase in TURNED_PHASES and (workflow.abandoned or not workflow.outstanding)
+    has_rollback_stopped = workflow.header.phase in ROLLBACK_PHASES and (workflow.abandoned or not workflow.outstanding)
     is_late_call = status is not _HEARTBEAT and has_rollback_stopped
     awaits_strict_fence = status is _STARTED and FENCE in attributes
     if awaits_strict_fence or is_late_call:
@@ -432,6 +434,6 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         _correct_first_tries(workflow, after, offset, at_ms)
 
 
-def is_last_part(carry: Carry) -> bool:
+def is_last_part(snapshot: Snapshot) -> bool:
     """Whether this is the last part of a snapshot. A state too large for one record is split into parts."""
-    return carry.attributes.get(PART, "0") == str(int(carry.attributes.get(PARTS, "1")) - 1)
+    return snapshot.attributes.get(PART, "0") == str(int(snapshot.attributes.get(PARTS, "1")) - 1)

@@ -61,7 +61,7 @@ def apply_timeout(workflow: Workflow, event: Timeout, offset: int, at_ms: int, i
                 contract = workflow.contract_of(step)
                 after = undo_attempts.undo_timed_out(step, generation, attempt, contract, offset, at_ms)
                 put(workflow, after, offset, at_ms)
-        case TimeoutKind.LADDER:
+        case TimeoutKind.RECONCILIATION:
             if step is not None and event.armed_offset == last_end_offset(step):
                 end_reconciliation(workflow, step, offset, at_ms)
         case TimeoutKind.WINDOW:

@@ -58,6 +58,6 @@ def from_environment(
         SettingsWrong: A setting is unknown, missing or invalid.
     """
     # Imported here so that importing this package does not load the Kafka client.
-    from amends.producers.callbacks.bootstrap import door_from_environment
+    from amends.producers.callbacks.bootstrap import endpoint_from_environment
 
-    return door_from_environment(read, check_signature=check_signature, find_token=find_token)
+    return endpoint_from_environment(read, check_signature=check_signature, find_token=find_token)

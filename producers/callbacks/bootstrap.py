@@ -14,7 +14,7 @@ from amends.producers.callbacks.settings import CallbackSettings
 from amends.producers.execution.kafka_ledger import KafkaLedger
 
 
-def door_from_environment(
+def endpoint_from_environment(
     read: Reading = read_own, *, check_signature: SignatureCheck | None = None, find_token: TokenFinder | None = None
 ) -> CallbackDoor:
     """Create the callback endpoint from the environment. It does not contact Kafka until the first callback.

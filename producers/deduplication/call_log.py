@@ -63,7 +63,7 @@ from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.commands import Phase
 from amends.schemas.contract import ALLOW, REFUSE, Contract, Effect, Idempotency
 from amends.schemas.facts import (
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -114,7 +114,7 @@ class CallLog:
     def __len__(self) -> int:
         return len(self._steps)
 
-    def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
+    def remember(self, history: Iterable[tuple[int, LedgerEvent]]) -> None:
         """Add the events written by other scopes of this workflow, in ledger order."""
         for offset, event in history:
             self.open_writes.remember(event)
@@ -145,7 +145,7 @@ class CallLog:
                 if step is not None and event.attempt is not None and step.attempts.get(event.attempt) is STARTED:
                     step.attempts[event.attempt] = StepStatus.UNKNOWN
 
-    def keep(self, history: Iterable[tuple[int, Fact]], status: StatusView) -> None:
+    def keep(self, history: Iterable[tuple[int, LedgerEvent]], status: StatusView) -> None:
         """Note which calls a job's earlier tries have left in effect. Their history must be remembered first."""
         standing = {id: step for id, step in self._steps.items() if step.may_stand() and not step.marked(status)}
         self.kept = KeptCalls([event for _, event in history], standing, self.open_writes.lost)

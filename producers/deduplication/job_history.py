@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from amends.producers.deduplication.known_steps import SUCCEEDED, WITHOUT_EFFECT, decoded_contract
 from amends.schemas.attributes.jobs import COMMITTED, NAMED, UNCOMMITTED
 from amends.schemas.contract import Contract, Effect, Idempotency
-from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import Write, is_same_item, sets_value
 
@@ -87,7 +87,7 @@ def name_value(contract: Contract, touches: tuple[str, ...]) -> Value:
     return touches if touches and overwrites else (contract.tool_name, *touches)
 
 
-def list_committed(history: Sequence[Fact]) -> set[str]:
+def list_committed(history: Sequence[LedgerEvent]) -> set[str]:
     """Return the steps that have at some time been in effect with no write left open."""
     successes = (it for it in history if isinstance(it, StepEvent) and it.status is SUCCEEDED)
     committed = {it.step_id for it in successes if UNCOMMITTED not in it.attributes}
@@ -100,7 +100,7 @@ def list_cut_off_in_transaction(calls: Sequence[JobCall]) -> set[str]:
     return cut_off - {each.started.step_id for each in calls if each.has_succeeded}
 
 
-def list_doubted(history: Sequence[Fact], calls: Sequence[JobCall]) -> set[str]:
+def list_doubted(history: Sequence[LedgerEvent], calls: Sequence[JobCall]) -> set[str]:
     """Return the steps that a retry sends again if they have a key, although nothing shows that they are gone.
 
     A tool that a kill has cut off may have done only its first half, even if a probe has found that. And if the last

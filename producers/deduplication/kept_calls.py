@@ -41,7 +41,7 @@ from amends.producers.model.effects import Admit, Diverged, NotMade, Pending, Re
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import IN_CHOICES, UNDONE_TOOLS
 from amends.schemas.contract import Contract, Idempotency, is_restorable
-from amends.schemas.facts import Fact, StepEvent
+from amends.schemas.facts import LedgerEvent, StepEvent
 from amends.schemas.rules.repeat_table import OTHER_ARGUMENTS, STILL_GONE, Decision, EarlierCall, decide
 from amends.schemas.rules.repeats import Fate, Likeness, Write, first_argument, is_work, list_built_on, sets_value
 from amends.tools.arguments.expressions import MISSING
@@ -75,7 +75,7 @@ class KeptCalls:
         divergence: Why the try cannot continue, or "". It stays set, because the job may catch the error.
     """
 
-    def __init__(self, history: Sequence[Fact], standing: Mapping[str, KnownStep], lost: set[str]) -> None:
+    def __init__(self, history: Sequence[LedgerEvent], standing: Mapping[str, KnownStep], lost: set[str]) -> None:
         calls = list_calls([event for event in history if isinstance(event, StepEvent)])
         found = (standing[each.started.step_id] for each in calls if each.started.step_id in standing)
         newest = {step.call_id: step for step in found}  # a call that was made again has replaced the first one

@@ -16,7 +16,7 @@ from amends.producers.deduplication.job_history import JobCall
 from amends.producers.deduplication.known_steps import STARTED, WITHOUT_EFFECT
 from amends.schemas.attributes.jobs import CHOICE, CHOSEN, IN_CHOICES, ON_ERROR
 from amends.schemas.contract import Effect
-from amends.schemas.facts import Decision, Fact, Resolution, StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Decision, LedgerEvent, Resolution, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import is_attempt_of
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.data_flow import list_values
@@ -29,7 +29,7 @@ choosing: ContextVar[str] = ContextVar("amends_choosing", default="")
 """The `IN_CHOICES` of the calls that are made here."""
 
 
-def find_kept_choices(history: Sequence[Fact]) -> dict[str, str]:
+def find_kept_choices(history: Sequence[LedgerEvent]) -> dict[str, str]:
     """Return, by name, the payload of each choice inside or after which a side effect was not refused.
 
     Only a call of the same try counts as coming after a choice, because a replaced worker may go on writing. Its

@@ -29,7 +29,7 @@ from amends.producers.model.outcome import Call
 from amends.schemas._record import replace
 from amends.schemas.attributes.jobs import CAPTURED_ROW, COMMITTED, REWRITTEN, ROLLED_BACK_TO, UNANSWERED, UNCOMMITTED
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, Party, StepEvent, StepStatus, WorkflowEvent
 from amends.schemas.payload.codec import digest_image
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.jobs import follow_commits
@@ -73,7 +73,7 @@ class OpenWrites:
         # by resources and after-image, the digest of the value from before the transaction
         self._before_of: dict[tuple[tuple[str, ...], bytes], str] = {}
 
-    def remember(self, event: Fact) -> None:
+    def remember(self, event: LedgerEvent) -> None:
         """Note another scope's event."""
         self.is_used = True
         follow_commits(self.lost, event)

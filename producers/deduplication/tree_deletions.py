@@ -16,10 +16,10 @@ from amends.producers.model.effects import StatusView
 from amends.schemas._record import replace
 from amends.schemas.commands import Phase
 from amends.schemas.contract import is_restorable
-from amends.schemas.facts import Fact, Origin, StepEvent, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, Origin, StepEvent, WorkflowEvent
 
 
-def find_deletion(events: Iterable[Fact]) -> str:
+def find_deletion(events: Iterable[LedgerEvent]) -> str:
     """Name a call that may have destroyed data and kept no before-image, or return "". The events are in order."""
     deletions: dict[str, str] = {}
     for event in events:

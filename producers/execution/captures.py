@@ -163,6 +163,6 @@ def _is_gone(call: CapturingCall) -> bool:
 def _tell(first: CapturingCall, writer: Scope, *, stands: bool) -> None:
     started = first.started
     assert started is not None
-    note = LaterWrite(started.step_id, writer.terms.workflow_id, first.lineage[1] in writer.list_lineage(), stands)
+    note = LaterWrite(started.step_id, writer.config.workflow_id, first.lineage[1] in writer.list_lineage(), stands)
     heartbeat = build_heartbeat((started.workflow_id, started.workflow_offset), started)
     writer.events.queue_untracked(replace(heartbeat, attributes={LATER_WRITE: LATER_WRITE_JSON.encode(note)}))

@@ -63,7 +63,7 @@ class HeartbeatThread:
                 self._thread.start()
         if was_parked:
             self._wake.set()
-        self.hurry(scope.terms.lease_ms)
+        self.hurry(scope.config.lease_ms)
 
     def remove(self, scope: Scope) -> None:
         """Stop serving `scope`, and release its subscription."""
@@ -95,7 +95,7 @@ class HeartbeatThread:
             join_within(self._thread, timeout_s=5)
         self._run_deferred()
         with self._lock:
-            owing = [(each.terms.workflow_id, each.events.outbox) for each in self._scopes if each.events.outbox]
+            owing = [(each.config.workflow_id, each.events.outbox) for each in self._scopes if each.events.outbox]
         for _, outbox in owing:
             outbox.retry()
         # An outbox sends one event at a time, so a flush of the ledger's client would deliver only the first.
@@ -125,7 +125,7 @@ class HeartbeatThread:
                     if scope.idle():
                         self.remove(scope)
                 except Exception:  # a bug in one scope must not stop the heartbeats of the others
-                    logger.exception("could not send the heartbeat of workflow %s", scope.terms.workflow_id)
+                    logger.exception("could not send the heartbeat of workflow %s", scope.config.workflow_id)
 
     def _run_deferred(self) -> None:
         while self._deferred:

@@ -38,8 +38,17 @@ from amends.schemas._record import replace
 from amends.schemas.attributes.calls import RESOLVE
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.attributes.workflows import STATUS_SHARD
-from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import Carry, Fact, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import StatusRecord
+from amends.schemas.facts import (
+    LedgerEvent,
+    Resolution,
+    Snapshot,
+    StepEvent,
+    Timeout,
+    UndoEvent,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.keys import archive_key, partition_for, record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as, encode_value
 from amends.schemas.serialization.headers import Headers, headers_of
@@ -168,7 +177,7 @@ class KafkaLedger:
             found = self._keyring.admitted(found, report=True)
         return tuple((record.offset, event) for record in found if (event := _readable(record)))
 
-    def last_status(self, workflow_id: str) -> WorkflowEcho | None:
+    def last_status(self, workflow_id: str) -> StatusRecord | None:
         key = record_key(workflow_id)
         keys = key, archive_key(workflow_id)
         self._status_reader.give_up_waiting(key)
@@ -180,23 +189,23 @@ class KafkaLedger:
                     return status
                 # A tombstone only says that the workflow was evicted. The record before it is still true.
                 stored = (r for batch in self._status_batches(reader, tp) for r in batch if r.key in keys)
-                found = [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]
+                found = [decode_as(StatusRecord, record.value, record) for record in stored if record.value]
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"workflow {workflow_id!r}: its status cannot be read ({error}).") from error
         if found and (problem := self.find_offset_problem(workflow_id)):  # a processor that answers has checked it
             raise wrong_ledger(f"workflow {workflow_id!r}: its status may be out of date, because {problem}.")
         return max(reversed(found), key=lambda status: status.folded_to, default=None)
 
-    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[WorkflowEcho]:
+    def recent_statuses(self, prefix: str, *, however_many: bool = False) -> list[StatusRecord]:
         start = record_key(prefix)
-        found = list[WorkflowEcho]()
+        found = list[StatusRecord]()
         records_max = sys.maxsize if however_many else RECENT_RECORDS
         try:
             with self._readers.borrow(RecentReader) as reader:
                 recent = reader.read_since(self._settings.topics.workflows, clock.wall_ms() - RECENT_MS, records_max)
                 for batch in itertools.chain(self._shard_batches(reader), recent):
                     stored = (r for r in batch if r.key is not None and r.key.startswith(start))
-                    found += [decode_as(WorkflowEcho, record.value, record) for record in stored if record.value]
+                    found += [decode_as(StatusRecord, record.value, record) for record in stored if record.value]
         except (KafkaFault, UnreadableRecord) as error:
             raise LedgerUnavailable(f"the statuses of workflows {prefix!r}* cannot be read ({error}).") from error
         return list({each.workflow_id: each for each in sorted(found, key=lambda status: status.folded_to)}.values())
@@ -205,7 +214,7 @@ class KafkaLedger:
         with _looking_up(questions[0][0]):
             return self._tasks.ask(questions, within_ms)
 
-    def read_archived(self, workflow_id: str, at_ms: int) -> WorkflowEcho | None:
+    def read_archived(self, workflow_id: str, at_ms: int) -> StatusRecord | None:
         with _looking_up(workflow_id):
             return self._tasks.read_archived(workflow_id, at_ms)
 
@@ -248,7 +257,7 @@ class KafkaLedger:
 
         return readable_shards(self._settings)
 
-    def _naming_shard(self, event: Fact) -> Fact:
+    def _naming_shard(self, event: LedgerEvent) -> LedgerEvent:
         """Add this process's shard to a workflow's STARTED, a status query or a request for an undo."""
         if type(event) is not WorkflowEvent:
             return event
@@ -257,13 +266,13 @@ class KafkaLedger:
         shard = self._status_reader.shard_for(record_key(event.workflow_id))
         return event if shard is None else replace(event, attributes={**event.attributes, STATUS_SHARD: str(shard)})
 
-    def _acknowledged(self, key: bytes, event: Fact, ack: Ack) -> Acknowledged:
+    def _acknowledged(self, key: bytes, event: LedgerEvent, ack: Ack) -> Acknowledged:
         if is_answered(event):
             names_shard = type(event) is WorkflowEvent and event.status is _STARTED and STATUS_SHARD in event.attributes
             self._status_reader.expect(key, ack.offset, names_shard=names_shard)
         return Acknowledged(ack.offset, ack.appended_at_ms)
 
-    def _headers(self, event: Fact) -> Headers:
+    def _headers(self, event: LedgerEvent) -> Headers:
         event_id = f"{self._event_prefix}-{next(self._events)}"
         return headers_of(event, source=self._source, event_id=event_id, time_ms=event.timestamp_ms)
 
@@ -325,9 +334,11 @@ def _answer(done: Ack | WriteError) -> Write:
     return Uncertain(done.reason)
 
 
-def _readable(stored: Record) -> Fact | None:
+def _readable(stored: Record) -> LedgerEvent | None:
     try:
         record = decode(stored.value, stored)
     except UnreadableRecord:
         return None
-    return record if isinstance(record, StepEvent | WorkflowEvent | UndoEvent | Resolution | Timeout | Carry) else None
+    return (
+        record if isinstance(record, StepEvent | WorkflowEvent | UndoEvent | Resolution | Timeout | Snapshot) else None
+    )

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from amends.producers.encryption import Encrypter
 from amends.producers.execution.condition import SharedCondition
 from amends.producers.execution.heartbeat import HeartbeatThread
-from amends.producers.execution.overlay_file import read_overlay
+from amends.producers.execution.overlay_file import read_overrides
 from amends.producers.execution.scope import Scope
 from amends.producers.execution.start_limit import StartLimit
 from amends.producers.flows.preflight import Preflight
@@ -57,7 +57,7 @@ class Runtime:
         self.sources = (
             ContractSources()
             if overlay_file is None
-            else ContractSources(read_overlay(overlay_file), str(overlay_file))
+            else ContractSources(read_overrides(overlay_file), str(overlay_file))
         )
         self.on_scope: Callable[[Scope], None] | None = None  # is shown each scope before it is opened
         self.retention_ms: int | None = None  # of the ledger; None if it keeps everything

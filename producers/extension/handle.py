@@ -69,7 +69,7 @@ class WorkflowHandle:
     @property
     def config(self) -> ScopeConfig:
         """The workflow's id and its effective options."""
-        return self._scope.terms
+        return self._scope.config
 
     @property
     def status(self) -> StatusView | None:
@@ -215,7 +215,7 @@ class WorkflowHandle:
 
     def gate_rejection(self) -> GateRejected | None:
         """Return a new error if the gate of this workflow, or of one around it, has rejected it."""
-        gate = self._scope.terms.gate
+        gate = self._scope.config.gate
         return None if gate is None else gate.rejection()
 
     def find_takeover(self) -> AlreadyRunning | None:
@@ -224,7 +224,7 @@ class WorkflowHandle:
         opening = self._scope.opening
         is_lost = opening.exclusive and status is not None and status.superseded and status.phase is Phase.RUNNING
         can_resume = status is not None and (status.own or opening.on_existing is OnExisting.RESUME)
-        return has_live_owner(opening.terms.workflow_id, has_run=True) if is_lost and can_resume else None
+        return has_live_owner(opening.config.workflow_id, has_run=True) if is_lost and can_resume else None
 
     # --- calls ------------------------------------------------------------------------------------------------------
 
@@ -239,7 +239,7 @@ class WorkflowHandle:
 
     def record_past_call(self, call: Call, status: StatusView) -> None:
         """Record a call that has succeeded without a step, in the epoch of `status`. Never waits and never rejects."""
-        CallExecution(self._scope, call, None).run(observed_flow(call, self._scope.terms, status), lambda _: None)
+        CallExecution(self._scope, call, None).run(observed_flow(call, self._scope.config, status), lambda _: None)
 
     def running_steps(self) -> dict[str, StepEvent]:
         """Return the STARTED event of each attempt that is running, by the attempt's name."""

@@ -29,7 +29,7 @@ from amends.producers.model.effects import (
     Write,
 )
 from amends.producers.model.error_messages import (
-    TURNED_PHASES,
+    ROLLBACK_PHASES,
     has_live_owner,
     not_written,
     overloaded,
@@ -62,7 +62,7 @@ from amends.tools.definition.handlers import qualified_name
 __all__ = [
     "NEWEST",
     "OLDEST",
-    "TURNED_PHASES",
+    "ROLLBACK_PHASES",
     "UNDECLARED_ACTIVITY",
     "Acknowledged",
     "AskPreflight",

@@ -31,7 +31,7 @@ from amends.producers.model.effects import (
     WriteEvent,
 )
 from amends.producers.model.ledger import History
-from amends.schemas.commands import Phase, ToldApproval
+from amends.schemas.commands import ApprovalReport, Phase
 from amends.schemas.facts import UNKNOWN_OFFSET, StepEvent
 from amends.schemas.rules.approvals import ApprovalState
 
@@ -65,7 +65,7 @@ def await_approval(
     return made
 
 
-def find_approval(requested: StepEvent, status: StatusView) -> ToldApproval | None:
+def find_approval(requested: StepEvent, status: StatusView) -> ApprovalReport | None:
     """Return the approval that applies to this call: a rejection of any equal call, or else its own step's."""
     assert requested.approval is not None
     asked = requested.approval.argument_digest
@@ -75,7 +75,7 @@ def find_approval(requested: StepEvent, status: StatusView) -> ToldApproval | No
     return rejected or next(mine, None)
 
 
-def is_about(published: ToldApproval, step_id: str) -> bool:
+def is_about(published: ApprovalReport, step_id: str) -> bool:
     """Return whether an approval for equal arguments applies to this step. A rejection applies to every step."""
     return published.step_id == step_id or published.state == ApprovalState.REJECTED
 
@@ -98,7 +98,7 @@ def _await_approval(
         digest = requested.approval.argument_digest
         found: StatusView | None = yield AwaitApproval(requested.step_id, digest, requested.epoch, within_ms)
         if found is not None and (found.epoch != requested.epoch or found.phase is not Phase.RUNNING):
-            if found.epoch == requested.epoch and found.phase not in error_messages.TURNED_PHASES:
+            if found.epoch == requested.epoch and found.phase not in error_messages.ROLLBACK_PHASES:
                 raise error_messages.finished(requested.workflow_id, found)
             raise error_messages.workflow_rolled_back(
                 requested.workflow_id, found, f"{requested.tool_name} was not called."
@@ -117,7 +117,7 @@ def _await_approval(
     return made
 
 
-def _needs_new_request(published: ToldApproval, wall_ms: int) -> bool:
+def _needs_new_request(published: ApprovalReport, wall_ms: int) -> bool:
     """Return whether a new request is needed, because the grant has expired or another process has used it.
 
     If the grant is still in use, the processor's reply says so, and the other process's call precedes the new request.
@@ -125,28 +125,28 @@ def _needs_new_request(published: ToldApproval, wall_ms: int) -> bool:
     return published.state == ApprovalState.USED or published.until_ms <= wall_ms
 
 
-def check_accepted(started: StepEvent, folded: StatusView) -> str:
+def check_accepted(started: StepEvent, fenced: StatusView) -> str:
     """Return why the processor did not accept a call's approval, or "" if it did.
 
-    `folded` must be a status as of the call's STARTED. It does not list a grant as available once the call has used it.
+    `fenced` must be a status as of the call's STARTED. It does not list a grant as available once the call has used it.
     """
-    left = _remaining_approval(started, folded)
+    left = _remaining_approval(started, fenced)
     return "" if left is None else _invalid_reason(left)
 
 
-def is_taken(started: StepEvent, folded: StatusView) -> bool:
+def is_taken(started: StepEvent, fenced: StatusView) -> bool:
     """Return whether another process has used the call's approval."""
-    left = _remaining_approval(started, folded)
+    left = _remaining_approval(started, fenced)
     return left is not None and left.state == ApprovalState.USED
 
 
-def _remaining_approval(started: StepEvent, folded: StatusView) -> ToldApproval | None:
+def _remaining_approval(started: StepEvent, fenced: StatusView) -> ApprovalReport | None:
     if started.approval is None:
         return None
-    left = next((published for published in folded.approvals if published.step_id == started.step_id), None)
+    left = next((published for published in fenced.approvals if published.step_id == started.step_id), None)
     is_ours = left is not None and left.state == ApprovalState.USED and left.by == started.attempt
     return None if is_ours else left
 
 
-def _invalid_reason(published: ToldApproval) -> str:
+def _invalid_reason(published: ApprovalReport) -> str:
     return f"its approval is no longer valid: {published.reason or published.state}"

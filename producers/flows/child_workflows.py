@@ -35,9 +35,9 @@ from amends.producers.model.effects import (
 from amends.producers.model.ledger import filter_by_run
 from amends.producers.model.savepoints import LedgerPosition, is_rolled_back
 from amends.schemas._record import Record, replace
-from amends.schemas.attributes.children import CHILD_OFFSET, CHILD_STARTED_OFFSET, QUEUED_BY, UNBORN
+from amends.schemas.attributes.children import CHILD_NOT_STARTED, CHILD_OFFSET, CHILD_STARTED_OFFSET, QUEUED_BY
 from amends.schemas.commands import EndedEpoch, Phase
-from amends.schemas.facts import UNKNOWN_OFFSET, Fact, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import UNKNOWN_OFFSET, LedgerEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.parent_child import int_attribute
 
 _NAME = "amends-parent"
@@ -139,7 +139,7 @@ class KnownChildren:
         self._answered: set[int] = set()  # announcements already answered; a duplicate answer may follow the next run
         self._offsets: dict[str, list[int]] = {}  # child id -> offsets of the events above
 
-    def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
+    def remember(self, history: Iterable[tuple[int, LedgerEvent]]) -> None:
         """Apply the parent's events, in ledger order."""
         for offset, event in history:
             if not isinstance(event, WorkflowEvent) or not (id := event.child_workflow_id) or event.detached:
@@ -151,8 +151,8 @@ class KnownChildren:
             self._began[id] = max(int_attribute(event, CHILD_OFFSET), self._began.get(id, UNKNOWN_OFFSET))
             announced = int_attribute(event, CHILD_STARTED_OFFSET)
             if (
-                event.closed_as in error_messages.TURNED_PHASES
-                and UNBORN not in event.attributes
+                event.closed_as in error_messages.ROLLBACK_PHASES
+                and CHILD_NOT_STARTED not in event.attributes
                 and announced not in self._answered
             ):
                 self._answered.add(announced)
@@ -188,7 +188,7 @@ def reference_flow(config: ScopeConfig, finished: tuple[int, ...] = (), destroye
     status: StatusView | None = yield AwaitStatus(is_required=True)
     if status is None:
         raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
-    if status.phase in error_messages.TURNED_PHASES or not status.known:
+    if status.phase in error_messages.ROLLBACK_PHASES or not status.known:
         raise error_messages.workflow_rolled_back(config.workflow_id, status, "it cannot start a child workflow.")
     if status.phase is not Phase.RUNNING and not finished:
         raise error_messages.finished(config.workflow_id, status)

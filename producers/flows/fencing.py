@@ -133,7 +133,7 @@ def fenced(
     may_continue = status is None or (status.epoch == started.epoch and status.phase is Phase.RUNNING)
     if status is not None and not may_continue:
         yield QueueEvent(not_executed(started, f"the workflow is {status.phase}, epoch {status.epoch}", now.wall_ms))
-        if status.epoch == started.epoch and status.phase not in error_messages.TURNED_PHASES:
+        if status.epoch == started.epoch and status.phase not in error_messages.ROLLBACK_PHASES:
             raise error_messages.finished(workflow_id, status)
         raise error_messages.workflow_rolled_back(workflow_id, status, f"{started.tool_name} was not called.")
     if is_job and status is not None and status.is_foreign:

@@ -37,7 +37,7 @@ from amends.tools.answers import AlreadyUndone, InUse, NothingToUndo, Present, S
 from amends.tools.arguments.expressions import MISSING, follow_references
 from amends.tools.definition.handlers import Handler
 from amends.tools.http_errors import is_unavailable
-from amends.tools.step import step_from_facts
+from amends.tools.step import step_from_events
 
 logger = logging.getLogger(__name__)
 
@@ -124,7 +124,7 @@ def _is_worth_asking_again(answer: Result) -> bool:
 
 
 def _run_probe(probe: Handler, sent: Write) -> object:
-    step = step_from_facts(sent.started, None, key=forward_key(sent.started.step_id))
+    step = step_from_events(sent.started, None, key=forward_key(sent.started.step_id))
     return probe.call({}, key=step.key, step=step)
 
 
@@ -134,5 +134,5 @@ def _run_verify(verify: Handler, made: Write) -> object:
     arguments = decode_payload(made.outcome.undo_arguments or started.undo_arguments or b"{}")
     if contains_not_kept(arguments):
         return None
-    step = step_from_facts(started, made.outcome, key=forward_key(started.step_id))
+    step = step_from_events(started, made.outcome, key=forward_key(started.step_id))
     return verify.call(follow_references(decode_as(Contract, started.contract), arguments, step), key="", step=step)

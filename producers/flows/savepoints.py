@@ -195,7 +195,7 @@ def _roll_back(
     end: StatusView | None = yield AwaitRollback(status.epoch, asked_at, within_ms)
     if end is None:
         raise error_messages.rollback_unfinished(config.workflow_id, name, within_ms)
-    if end.phase in error_messages.TURNED_PHASES:
+    if end.phase in error_messages.ROLLBACK_PHASES:
         raise error_messages.workflow_rolled_back(
             config.workflow_id, end, f"the rollback did not stop at savepoint {name!r}."
         )
@@ -258,7 +258,7 @@ def require_running(config: ScopeConfig, *, or_has_finished: bool = False) -> Ge
     status: StatusView | None = yield AwaitStatus(is_required=True)
     if status is None:
         raise error_messages.no_processor(config.workflow_id, config.standing_within_ms)
-    if status.phase in error_messages.TURNED_PHASES:
+    if status.phase in error_messages.ROLLBACK_PHASES:
         raise error_messages.workflow_rolled_back(config.workflow_id, status, "it cannot continue.")
     if status.phase is not Phase.RUNNING and not or_has_finished:
         raise error_messages.finished(config.workflow_id, status)

@@ -14,7 +14,7 @@ from amends.producers.model import error_messages
 from amends.producers.model.effects import Admitted, Effect, Instant, ReadClock, ReadHistory, ReadStatus, Withdraw
 from amends.producers.model.ledger import OLDEST, History, HistoryGone
 from amends.schemas.contract import Contract
-from amends.schemas.facts import Decision, Fact, Resolution, StepEvent, StepStatus
+from amends.schemas.facts import Decision, LedgerEvent, Resolution, StepEvent, StepStatus
 from amends.schemas.keys import digest
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.rules.amounts import money_of
@@ -80,7 +80,7 @@ def find_approvers(started: StepEvent, history: History, now_ms: int, *, is_rese
     return {person for person in people if not is_same_person(person, terms.requested_by)}
 
 
-def is_misstated(request: Fact, started: StepEvent) -> bool:
+def is_misstated(request: LedgerEvent, started: StepEvent) -> bool:
     """Return whether an event requests approval under this call's digest, but describes a different call.
 
     The operator reads the request's arguments and signs its digest, and a forged request can make the two disagree.

@@ -103,7 +103,7 @@ def fail_and_wait_flow(config: ScopeConfig, error: Failure | None, reason: str, 
     if status is None:
         return Story("No processor confirmed the start of the workflow, so nothing was called.", is_undone=True)
     offset = status.folded_to
-    if status.phase not in error_messages.TURNED_PHASES or status.stopped:
+    if status.phase not in error_messages.ROLLBACK_PHASES or status.stopped:
         now: Instant = yield ReadClock()
         event = workflow_event(
             config, status, WorkflowStatus.FAILED, now.wall_ms, error, instance=config.instance, reason=reason

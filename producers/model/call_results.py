@@ -22,7 +22,7 @@ from amends.schemas.facts import (
     INTERRUPTED,
     NOT_AWAITED,
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -169,7 +169,7 @@ class CallResults:
         if (call := self._calls.get(event.step_id)) is not None:
             call.positions.setdefault(event.attempt, LedgerPosition(event.epoch, offset))
 
-    def remember(self, history: Iterable[tuple[int, Fact]]) -> None:
+    def remember(self, history: Iterable[tuple[int, LedgerEvent]]) -> None:
         """Add the events that others wrote, in ledger order."""
         for offset, event in history:
             if isinstance(event, StepEvent):

@@ -10,9 +10,9 @@ from collections.abc import Callable, Generator, Mapping
 from typing import Any
 
 from amends.schemas._record import Record, field
-from amends.schemas.commands import EndedEpoch, Phase, ToldApproval, ToldStep
+from amends.schemas.commands import ApprovalReport, EndedEpoch, Phase, ToldStep
 from amends.schemas.contract import Contract
-from amends.schemas.facts import UNKNOWN_OFFSET, Fact, StepEvent, WorkflowEvent
+from amends.schemas.facts import UNKNOWN_OFFSET, LedgerEvent, StepEvent, WorkflowEvent
 from amends.schemas.rules import repeats
 from amends.tools.calling.selective_record import SelectiveRecord
 from amends.tools.definition.handlers import Handler
@@ -57,7 +57,7 @@ class StatusView(SelectiveRecord):
     savepoint: str = ""  # the target of the last rollback
     turns: tuple[EndedEpoch, ...] = ()
     steps: tuple[ToldStep, ...] = ()
-    approvals: tuple[ToldApproval, ...] = ()  # approval requests for calls that have not been made
+    approvals: tuple[ApprovalReport, ...] = ()  # approval requests for calls that have not been made
     # steps that are kept although they were sent again after the rollback's savepoint
     spared: frozenset[str] = frozenset()
     own: bool = False  # this scope's STARTED (or a duplicate of it) began the workflow
@@ -226,7 +226,7 @@ class ListAbandoned(Record):
 
 
 class ReadLastStatus(Record):
-    """Read the workflow's latest status record, however old. Result: `WorkflowEcho` or None."""
+    """Read the workflow's latest status record, however old. Result: `StatusRecord` or None."""
 
     workflow_id: str = ""  # by default, the scope's own
 
@@ -374,13 +374,13 @@ class AwaitApproval(Record):
 class WriteEvent(Record):
     """Append an event to the ledger and wait for the acknowledgement. Result: `Write`."""
 
-    fact: StepEvent | WorkflowEvent
+    event: StepEvent | WorkflowEvent
 
 
 class QueueEvent(Record):
     """Append an event in the background, retrying until it is acknowledged. Never waits. Result: None."""
 
-    fact: StepEvent | WorkflowEvent
+    event: StepEvent | WorkflowEvent
 
 
 class Invoke(Record):
@@ -441,7 +441,7 @@ class ReadOthers(Record):
 class LoadHistory(Record):
     """Add the events of other scopes of this workflow to the call log. Result: None."""
 
-    history: tuple[tuple[int, Fact], ...]
+    history: tuple[tuple[int, LedgerEvent], ...]
     is_kept: bool = False  # the events are those of a job's earlier tries (`kept_calls`)
 
 

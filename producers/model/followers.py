@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from amends.producers.model.ledger import Listener
 from amends.schemas.attributes.calls import FENCE, RESOLVE
-from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import LedgerEvent, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import partition_for
 
 PATIENCE_S = 1.0
@@ -28,7 +28,7 @@ _ANSWERED = frozenset(
 )
 
 
-def is_answered(event: Fact) -> bool:
+def is_answered(event: LedgerEvent) -> bool:
     """Return whether the processor normally publishes a status record because of this event."""
     if type(event) is StepEvent:
         return FENCE in event.attributes or event.status is _REQUESTED

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from amends.producers.model.effects import StatusView
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.schemas._record import replace
 from amends.schemas.attributes.workflows import PAUSED, UNDONE_STEPS
-from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord, ToldStep
 from amends.schemas.rules.pauses import is_kept_open
 
 ACCEPTED_LOSS = "not undone: the loss was accepted"
@@ -76,10 +76,10 @@ class WorkflowReport:
     @property
     def rolled_back(self) -> bool:
         """Whether the workflow has been rolled back or is being rolled back, so that it cannot be resumed."""
-        return self.phase in TURNED_PHASES
+        return self.phase in ROLLBACK_PHASES
 
 
-def build_workflow_report(status: WorkflowEcho) -> WorkflowReport:
+def build_workflow_report(status: StatusRecord) -> WorkflowReport:
     return WorkflowReport(
         status.workflow_id,
         status.phase,
@@ -89,21 +89,21 @@ def build_workflow_report(status: WorkflowEcho) -> WorkflowReport:
     )
 
 
-def build_workflow_story(status: StatusView | WorkflowEcho) -> Story:
+def build_workflow_story(status: StatusView | StatusRecord) -> Story:
     """Build the report of a whole workflow, in the processor's words."""
     is_over = is_rollback_over(status)
     is_undone = is_over and status.phase is Phase.COMPENSATED
     return Story(status.story, status.steps, status.savepoint, status.epoch, is_over, is_undone, _list_undone(status))
 
 
-def _list_undone(status: StatusView | WorkflowEcho) -> tuple[ToldStep, ...]:
+def _list_undone(status: StatusView | StatusRecord) -> tuple[ToldStep, ...]:
     marks = status.attributes.get(UNDONE_STEPS)
     if marks is None:  # the status records of releases up to 0.5.0 say so only in words
         return tuple(step for step in status.steps if step.fate.startswith("undone"))
     return tuple(step for step, mark in zip(status.steps, marks, strict=False) if mark == "1")
 
 
-def is_rollback_over(status: StatusView | WorkflowEcho) -> bool:
+def is_rollback_over(status: StatusView | StatusRecord) -> bool:
     """Whether every step that is to be undone, if any, has been undone or waits for an operator."""
     return not status.open_undos and not (isinstance(status, StatusView) and (status.stopped or status.omits_calls))
 
@@ -113,7 +113,7 @@ def with_unread_calls(status: StatusView) -> StatusView:
 
     An agent that has lost its lease makes calls until it hears of that, so its rollback may have closed without them.
     """
-    is_whole = status.phase in TURNED_PHASES and not status.stopped
+    is_whole = status.phase in ROLLBACK_PHASES and not status.stopped
     if status.omits_calls or (status.known and not is_whole):
         return status
     status = replace(status, story=f"{_UNREAD_CALLS}{status.story}".rstrip(), omits_calls=True)

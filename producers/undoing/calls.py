@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.undoing.receipts import UNCONFIRMED, Change, read_label
 from amends.schemas.attributes.calls import UNDO_UNRESOLVED
 from amends.schemas.attributes.undo_requests import PARTLY_UNDONE, RECREATED
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.rules.undo_requests import PARTIAL, CallState, shorten
@@ -18,7 +18,7 @@ from amends.schemas.serialization.codec import decode_as
 class Call(NamedTuple):
     """A call that may have taken effect. `Change` explains the last two fields."""
 
-    task: WorkflowEcho
+    task: StatusRecord
     started: StepEvent
     state: CallState
     outcome: StepEvent | Resolution | None
@@ -50,7 +50,7 @@ class Call(NamedTuple):
             state = PARTIAL
         call_id = started.call_id.partition("#")[0]
         label = read_label(started)
-        is_in_rollback = self.state is CallState.PENDING and self.task.phase in TURNED_PHASES
+        is_in_rollback = self.state is CallState.PENDING and self.task.phase in ROLLBACK_PHASES
         is_unconfirmed = self.is_unconfirmed and not is_in_rollback
         cause = self.cause or (self.why_unresolved if self.state is CallState.FINAL else "")
         return Change(started.tool_name, state, label, call_id, started, self.was_found, cause, is_unconfirmed)

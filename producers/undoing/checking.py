@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from amends.producers.model.effects import ReadClock, ReadHistory
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.model.ledger import HistoryGone
 from amends.producers.undoing.calls import Finding
 from amends.producers.undoing.dry_checks import choose_checks
@@ -23,8 +23,8 @@ from amends.producers.undoing.turns import Flow
 from amends.producers.undoing.work import RefusedError, Work
 from amends.schemas.attributes.undo_requests import CHECKS, CHECKS_JSON, CULPRIT, FINDING, INTENT_OFFSET
 from amends.schemas.attributes.undos import RETRY_AFTER
-from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import Fact, Resolution
+from amends.schemas.commands import StatusRecord
+from amends.schemas.facts import LedgerEvent, Resolution
 from amends.schemas.rules.undo_requests import (
     CHANGED,
     CLEAR,
@@ -57,7 +57,7 @@ class Checking:
         self._work = work
         self._exchange = exchange
 
-    def run(self, roots: dict[str, WorkflowEcho]) -> Flow[dict[str, Finding]]:
+    def run(self, roots: dict[str, StatusRecord]) -> Flow[dict[str, Finding]]:
         """Write the intents, and return the findings by step."""
         work = self._work
         checks = choose_checks(work.calls, work.kept, has_open_job=work.has_open_job)
@@ -84,7 +84,7 @@ class Checking:
         for id, task in tasks.items():
             status = yield from self._exchange.await_status(task, self.intents[id], _is_checked)
             intent = _find_intent(status)
-            if status.phase not in TURNED_PHASES and (intent is None or intent.offset < self.intents[id]):
+            if status.phase not in ROLLBACK_PHASES and (intent is None or intent.offset < self.intents[id]):
                 raise RefusedError("busy")
             if intent is not None:
                 findings |= yield from self._read_findings(status, intent, checks.get(id, {}))
@@ -93,7 +93,7 @@ class Checking:
                     self.has_lost_checks |= not asked[id].items() <= asked_instead.items()
         return findings
 
-    def _list_limited_steps(self, tasks: Iterable[WorkflowEcho]) -> Flow[set[str]]:
+    def _list_limited_steps(self, tasks: Iterable[StatusRecord]) -> Flow[set[str]]:
         """Return the steps of each service that has told a check of the previous request to wait."""
         told: set[str | None] = set()
         for task in tasks:
@@ -105,7 +105,7 @@ class Checking:
         return {step for step, service in services.items() if service in limited}
 
     def _read_findings(
-        self, status: WorkflowEcho, intent: Intent, checks: dict[str, DryCheck]
+        self, status: StatusRecord, intent: Intent, checks: dict[str, DryCheck]
     ) -> Flow[dict[str, Finding]]:
         """The status record has only each finding's name. Its cause is in the compensator's answer."""
         findings = dict.fromkeys(intent.checks, Finding(UNCHECKED, "its dry check got no answer in time"))
@@ -128,7 +128,7 @@ class Checking:
         return next((each.step_id for each in starts if tag.encode() in (each.input_payload or b"")), None)
 
 
-def _read_checks(status: WorkflowEcho, intent: Intent) -> Flow[dict[str, str]]:
+def _read_checks(status: StatusRecord, intent: Intent) -> Flow[dict[str, str]]:
     """Return all the checks that an intent has asked for. The status record has only the unanswered ones."""
     for offset, event in (yield from _read_since(status, intent.offset)):
         if offset == intent.offset:
@@ -136,7 +136,7 @@ def _read_checks(status: WorkflowEcho, intent: Intent) -> Flow[dict[str, str]]:
     return {}
 
 
-def _read_answers(status: WorkflowEcho, intent: Intent) -> Flow[dict[str | None, Resolution]]:
+def _read_answers(status: StatusRecord, intent: Intent) -> Flow[dict[str | None, Resolution]]:
     """Return the first answer about each step, which is the one that the processor has applied."""
     if not intent.findings:
         return {}
@@ -145,7 +145,7 @@ def _read_answers(status: WorkflowEcho, intent: Intent) -> Flow[dict[str | None,
     return {it.step_id: it for it in reversed(answers) if it.attributes.get(INTENT_OFFSET) == str(intent.offset)}
 
 
-def _read_passed(status: WorkflowEcho) -> Flow[dict[str | None, str | None]]:
+def _read_passed(status: StatusRecord) -> Flow[dict[str | None, str | None]]:
     """Return the encoded checks that have recently passed, by step."""
     intent = _find_intent(status)
     since_ms = (yield ReadClock()).wall_ms - PASSED_FOR_MS
@@ -164,18 +164,18 @@ def _read_passed(status: WorkflowEcho) -> Flow[dict[str | None, str | None]]:
     return passed
 
 
-def _read_since(status: WorkflowEcho, offset: int) -> Flow[list[tuple[int, Fact]]]:
+def _read_since(status: StatusRecord, offset: int) -> Flow[list[tuple[int, LedgerEvent]]]:
     try:
         return list((yield ReadHistory(offset, status.folded_to, status.workflow_id)))
     except HistoryGone:
         return []
 
 
-def _is_checked(status: WorkflowEcho) -> bool:
+def _is_checked(status: StatusRecord) -> bool:
     intent = _find_intent(status)
     return intent is None or not intent.checks
 
 
-def _find_intent(status: WorkflowEcho) -> Intent | None:
+def _find_intent(status: StatusRecord) -> Intent | None:
     offer = read_offer(status)
     return offer.intent if offer else None

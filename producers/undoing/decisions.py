@@ -6,7 +6,7 @@ from collections.abc import Collection
 from enum import Enum, auto
 from typing import NamedTuple
 
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.schemas.commands import Phase
 from amends.schemas.rules.undo_requests import CHANGED, FINAL, UNCHECKED
 
@@ -45,7 +45,7 @@ class Checked(NamedTuple):
 
 def decide_before_checks(phases: Collection[Phase], *, is_relied_on: bool) -> Action | Refusal:
     """Decide by the tasks' phases, and by whether the turn that asks has already built on their work."""
-    if all(phase in TURNED_PHASES for phase in phases):
+    if all(phase in ROLLBACK_PHASES for phase in phases):
         return Action.CONFIRM
     if Phase.TURNED in phases:
         return Action.FOLLOW

@@ -12,7 +12,7 @@ from amends.producers.undoing.turns import Flow, LookUp
 from amends.producers.undoing.work import RefusedError, Request
 from amends.schemas._record import replace
 from amends.schemas.attributes.undo_requests import OFFER
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.rules.undo_requests import CONFIRM, build_request
 from amends.tools.errors import AmendsError
 
@@ -29,7 +29,7 @@ class Acceptance(StrEnum):
 
 
 class AwaitRecord(NamedTuple):
-    """Wait for a new status record of a workflow to which the flow has written. Result: `WorkflowEcho` or None."""
+    """Wait for a new status record of a workflow to which the flow has written. Result: `StatusRecord` or None."""
 
     workflow_id: str  # with "", the flow only pauses
     within_ms: int
@@ -43,7 +43,7 @@ class Exchange:
         self._request = request
         self._began_ms = began_ms
 
-    def write(self, task: WorkflowEcho, kind: str, attributes: dict[str, str]) -> Flow[int]:
+    def write(self, task: StatusRecord, kind: str, attributes: dict[str, str]) -> Flow[int]:
         event = build_request(task, kind, (yield ReadClock()).wall_ms, **attributes)
         by = f"{event.by}:{self._request.by}".removesuffix(":")
         write = yield WriteEvent(replace(event, by=by, reason=self._request.reason))
@@ -62,8 +62,8 @@ class Exchange:
         return failure
 
     def await_status(
-        self, task: WorkflowEcho, offset: int, is_done: Callable[[WorkflowEcho], bool]
-    ) -> Flow[WorkflowEcho]:
+        self, task: StatusRecord, offset: int, is_done: Callable[[StatusRecord], bool]
+    ) -> Flow[StatusRecord]:
         """Return a task's status as of the event at `offset` once it `is_done`, or else when the time is up."""
         left_ms = 1
         while left_ms > 0 and (task.folded_to < offset or not is_done(task)):

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 
 from amends.producers.model.effects import ReadClock
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.undoing.calls import Finding
 from amends.producers.undoing.checking import Checking
 from amends.producers.undoing.decisions import Action, Checked, Refusal, decide_after_checks, decide_before_checks
@@ -20,7 +20,7 @@ from amends.producers.undoing.turns import Flow
 from amends.producers.undoing.work import RefusedError, Work, require_offer
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import AGAIN, CHECKS, EDITED, INTENT_OFFSET, OLDER_TASKS
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.undo_requests import CONFIRM, INTEND, OLDER_TASKS_JSON, CallState, OlderTask
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
@@ -65,11 +65,11 @@ class Undoing:
         while not (yield from self._prepare()):
             yield from self._exchange.pause(INDEX_LAG_MS, self._request.within_ms)
         yield from self._check_repeat()
-        in_effect = [each for each in reversed(work.tasks) if each.phase not in TURNED_PHASES]
+        in_effect = [each for each in reversed(work.tasks) if each.phase not in ROLLBACK_PHASES]
         if in_effect:
             yield from self._have_accepted(*in_effect)
         self._exchange.acceptance = Acceptance.ACCEPTED
-        tasks: list[WorkflowEcho] = []
+        tasks: list[StatusRecord] = []
         try:
             for task in reversed(work.tasks):
                 tasks.insert(0, (yield from self._await_end(task)))
@@ -78,7 +78,7 @@ class Undoing:
             if in_effect:  # any other refusal would say that nothing has changed
                 raise RefusedError("unfinished") from None
             raise
-        if any(each.phase not in TURNED_PHASES for each in tasks):
+        if any(each.phase not in ROLLBACK_PHASES for each in tasks):
             raise RefusedError("unfinished")
         is_cancelled = any(REVOKED in each.attributes for each in tasks if each.workflow_id == work.request.id)
         if self._request.again and is_cancelled:  # a late verdict must not bring back what was cancelled for good
@@ -121,7 +121,7 @@ class Undoing:
         phases = _list_phases(work)
         states = _list_states(work)
         kept = work.kept
-        announced = {it.workflow_id: it for it in work.tasks if it.phase not in TURNED_PHASES}
+        announced = {it.workflow_id: it for it in work.tasks if it.phase not in ROLLBACK_PHASES}
         finished = {it.started.step_id for it in work.calls if it.outcome or not require_offer(it.task).is_running}
         findings = yield from self._checking.run(announced)
 
@@ -142,7 +142,7 @@ class Undoing:
         )
         return checked, findings
 
-    def _follow(self, task: WorkflowEcho) -> Flow[None]:
+    def _follow(self, task: StatusRecord) -> Flow[None]:
         """Wait for a rollback that has begun. The intent only subscribes to its status records."""
         offset = yield from self._exchange.write(task, INTEND, {CHECKS: "{}"})
         status = yield from self._exchange.await_status(task, offset, lambda it: not it.open_undos)
@@ -156,7 +156,7 @@ class Undoing:
             if self._is_asked_for(task) and may_run_again != self._request.again and (yield from _is_over(task)):
                 raise RefusedError("expired")
 
-    def _have_accepted(self, newest: WorkflowEcho, *older: WorkflowEcho) -> Flow[None]:
+    def _have_accepted(self, newest: StatusRecord, *older: StatusRecord) -> Flow[None]:
         """Write the one confirmation that decides the request, and refuse unless the processor accepts it."""
         work = self._work
         attributes = self._build_attributes(newest)
@@ -168,12 +168,12 @@ class Undoing:
             raise RefusedError("replaced")
         if status.folded_to < offset:  # the rollback may yet begin
             raise RefusedError("unfinished")
-        if status.phase not in TURNED_PHASES:  # a message has withdrawn the intent, or a job has passed a pivot
+        if status.phase not in ROLLBACK_PHASES:  # a message has withdrawn the intent, or a job has passed a pivot
             self._exchange.acceptance = Acceptance.NOT_ACCEPTED
             yield from work.read_calls([status if each is newest else each for each in work.tasks])
             raise RefusedError("busy")
 
-    def _list_older(self, tasks: Sequence[WorkflowEcho]) -> list[OlderTask]:
+    def _list_older(self, tasks: Sequence[StatusRecord]) -> list[OlderTask]:
         tools = defaultdict[str, set[str]](set)
         for call in self._work.calls:
             tools[call.task.workflow_id].add(call.started.tool_name)
@@ -184,27 +184,27 @@ class Undoing:
             listed.append(OlderTask(task.workflow_id, task.workflow_offset, len(tasks) - number, named, attributes))
         return listed
 
-    def _await_end(self, task: WorkflowEcho) -> Flow[WorkflowEcho]:
+    def _await_end(self, task: StatusRecord) -> Flow[StatusRecord]:
         """Return a task's status once its rollback has ended or needs an operator, or when the time is up."""
         offset = task.folded_to
-        if task.phase in TURNED_PHASES and not (yield from _is_over(task)):  # only decide whether it may run again
+        if task.phase in ROLLBACK_PHASES and not (yield from _is_over(task)):  # only decide whether it may run again
             offset = yield from self._exchange.write(task, CONFIRM, self._build_attributes(task))
 
-        def has_ended(status: WorkflowEcho) -> bool:
+        def has_ended(status: StatusRecord) -> bool:
             is_replaced = status.workflow_offset != task.workflow_offset
-            return is_replaced or (status.phase in TURNED_PHASES and not status.open_undos)
+            return is_replaced or (status.phase in ROLLBACK_PHASES and not status.open_undos)
 
         status = yield from self._exchange.await_status(task, offset, has_ended)
         if status.workflow_offset != task.workflow_offset:
             raise RefusedError("replaced")
         return status
 
-    def _is_asked_for(self, task: WorkflowEcho) -> bool:
+    def _is_asked_for(self, task: StatusRecord) -> bool:
         """Return whether a task is a try of the message that the request names, and not merely a later turn."""
         message = require_offer(task).message
         return task in self._work.tries or bool(message and message == require_offer(self._work.own).message)
 
-    def _build_attributes(self, task: WorkflowEcho) -> dict[str, str]:
+    def _build_attributes(self, task: StatusRecord) -> dict[str, str]:
         attributes = {INTENT_OFFSET: str(self._checking.intents.get(task.workflow_id, -1))}
         if self._request.again and self._is_asked_for(task):
             attributes[AGAIN] = "true"
@@ -213,7 +213,7 @@ class Undoing:
         return attributes
 
 
-def _is_over(task: WorkflowEcho) -> Flow[bool]:
+def _is_over(task: StatusRecord) -> Flow[bool]:
     """Return whether a task is undone, and its processor takes no further confirmation."""
     return task.phase is Phase.COMPENSATED and (yield ReadClock()).wall_ms >= require_offer(task).until_ms
 

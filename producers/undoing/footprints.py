@@ -13,7 +13,7 @@ from amends.schemas.rules.data_flow import CREATES, OWN_ID_NAMES, RECORD, UNKNOW
 from amends.schemas.serialization.codec import decode_as
 from amends.tools.arguments.expressions import MISSING, written_by_call
 from amends.tools.calling.transaction_guards import GUARDS
-from amends.tools.step import step_from_facts
+from amends.tools.step import step_from_events
 
 NO_IDS = {"", "None", "True", "False", "{}", "[]"}
 _RESPONSE = "_response"
@@ -23,7 +23,7 @@ class Footprint:
     """What a call has named, read and written."""
 
     def __init__(self, started: StepEvent, outcome: StepEvent | Resolution | None = None) -> None:
-        self.step = step = step_from_facts(started, outcome, key="")
+        self.step = step = step_from_events(started, outcome, key="")
         self.contract = contract = decode_as(Contract, started.contract)
         self.is_transaction = started.tool_name == POSTGRES_TRANSACTION
         guards = [given for _, given in step.input.get(GUARDS, ())] if self.is_transaction else None

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from amends.producers.undoing.calls import Call, Finding
 from amends.producers.undoing.footprints import NO_IDS, Footprint
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import PLAIN, POSTGRES_TRANSACTION, may_change_id
 from amends.schemas.rules.data_flow import UNKNOWN_ID, id_digest, id_fields, list_values, newly_made
 from amends.schemas.rules.threads import OlderTurn
@@ -67,10 +67,10 @@ class ReachCache:
         self._turns: dict[tuple[str, int], list[Reach]] = {}
         self._size_bytes = 0
 
-    def find(self, turn: WorkflowEcho | OlderTurn) -> list[Reach] | None:
+    def find(self, turn: StatusRecord | OlderTurn) -> list[Reach] | None:
         return self._turns.get((turn.workflow_id, turn.folded_to))
 
-    def add(self, turn: WorkflowEcho, calls: list[Reach]) -> None:
+    def add(self, turn: StatusRecord, calls: list[Reach]) -> None:
         if self._size_bytes > _CACHE_BYTES_MAX:
             self._turns = {}
             self._size_bytes = 0

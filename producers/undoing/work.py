@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.model.ledger import HistoryGone
 from amends.producers.model.rollback_report import build_workflow_story
 from amends.producers.undoing.calls import Call, Finding
@@ -21,7 +21,7 @@ from amends.producers.undoing.turns import Flow, ListThread, LookUp, Turns, find
 from amends.schemas.attributes.calls import OPEN_LABEL
 from amends.schemas.attributes.undo_requests import NOT_FOUND, OBJECTION, RECREATED, UNDONE_BY
 from amends.schemas.attributes.workflows import PAUSE_KIND, PAUSED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.keys import digest
 from amends.schemas.rules.call_results import collect_starts
@@ -73,12 +73,12 @@ class Work:
         given_up: The calls that got no result, and whose undos have run on their own.
     """
 
-    own: WorkflowEcho
+    own: StatusRecord
 
     def __init__(self, request: Request, starts: Iterable[StepEvent] = ()) -> None:
         self.request = request
-        self.tries: list[WorkflowEcho] = []
-        self.tasks: list[WorkflowEcho] = []
+        self.tries: list[StatusRecord] = []
+        self.tasks: list[StatusRecord] = []
         self.calls: list[Call] = []
         self.reaches = ReachCache()
         self.has_open_job = False
@@ -86,7 +86,7 @@ class Work:
         self.kept = DryCheck()
         self._turns = Turns(request.access)
         self._first = (0, 0)  # the order of the earliest try on which a later turn can rely
-        self._undone_later: list[WorkflowEcho] = []
+        self._undone_later: list[StatusRecord] = []
         self._missed: dict[str, Finding] = {}
         self._hidden: set[str] = set()  # the refusals for children's runs whose calls cannot be listed
         self._starts = {shorten(each.step_id): each for each in starts}
@@ -95,14 +95,14 @@ class Work:
         self._reason = ""
 
     @property
-    def listed(self) -> dict[str, WorkflowEcho]:
+    def listed(self) -> dict[str, StatusRecord]:
         """The thread's latest turns, and the older ones that have been read, by id and oldest first."""
         return self._turns.listed
 
     @property
     def until_ms(self) -> int:
         tasks = {it.workflow_id: it for it in (*self.tasks, *(call.task for call in self.calls))}
-        offers = (read_offer(each) for each in tasks.values() if each.phase not in TURNED_PHASES)
+        offers = (read_offer(each) for each in tasks.values() if each.phase not in ROLLBACK_PHASES)
         return min((offer.until_ms for offer in offers if offer), default=0)
 
     def build_receipt(self, refusal: str = "") -> Receipt:
@@ -151,12 +151,12 @@ class Work:
         is_too_old = first <= turns.forgotten_to
         if self.request.later and not is_too_old:
             later += yield from turns.read(turns.list_older_after(first))
-        self._undone_later = [it for it in later if it.phase in TURNED_PHASES and has_changes(it)]
+        self._undone_later = [it for it in later if it.phase in ROLLBACK_PHASES and has_changes(it)]
         is_repeat = require_offer(own).is_edited and not self.request.again
         covers_later = self.request.later and not (is_repeat or is_too_old)
         yield from self.read_calls(self._choose_tasks(later if covers_later else [], now_ms))
 
-        if any(each.phase not in TURNED_PHASES for each in self.tasks):
+        if any(each.phase not in ROLLBACK_PHASES for each in self.tasks):
             is_forgotten = require_offer(own).thread and own.workflow_id not in self.listed
             if (is_forgotten and not is_too_old) or now_ms >= self.until_ms:
                 raise RefusedError("expired")
@@ -180,14 +180,14 @@ class Work:
         yield from self._read_given_up()
 
     def _read_given_up(self) -> Flow[None]:
-        for task in (each for each in self.tries if each.phase not in TURNED_PHASES):
+        for task in (each for each in self.tries if each.phase not in ROLLBACK_PHASES):
             for step in reversed(build_workflow_story(task).undone):
                 if shorten(step.step_id) not in self._starts:
                     yield from self._read_events(task, require_offer(task))
                 if started := self._starts.get(shorten(step.step_id)):
                     self.given_up.append(started)
 
-    def _check_later_turns(self, later: list[WorkflowEcho]) -> Flow[None]:
+    def _check_later_turns(self, later: list[StatusRecord]) -> Flow[None]:
         left = [each for each in later if each not in self.tasks]
         if any(_is_running(each) or each.open_undos for each in left):
             raise RefusedError("busy")
@@ -196,7 +196,7 @@ class Work:
         if standing or older:
             yield from self._keep(standing, older)
 
-    def _keep(self, tasks: list[WorkflowEcho], older: list[OlderTurn]) -> Flow[None]:
+    def _keep(self, tasks: list[StatusRecord], older: list[OlderTurn]) -> Flow[None]:
         """Refuse, unless these later turns may stay. One that can go on may yet rely on the work."""
         if not self.request.keep_later or any(each.phase in _OPEN for each in tasks):
             raise RefusedError("later")
@@ -213,7 +213,7 @@ class Work:
         if reliance or len(self.kept.kept_names + self.kept.kept_tags) > NAMES_MAX:
             raise RefusedError("later")
 
-    def _list_kept(self, task: WorkflowEcho) -> Flow[list[Reach]]:
+    def _list_kept(self, task: StatusRecord) -> Flow[list[Reach]]:
         if (kept := self.reaches.find(task)) is not None:
             return kept
         calls = yield from self._list_others(task)
@@ -224,7 +224,7 @@ class Work:
             self.reaches.add(self.listed[task.workflow_id], kept)
         return kept
 
-    def _list_others(self, task: WorkflowEcho) -> Flow[list[Call] | None]:
+    def _list_others(self, task: StatusRecord) -> Flow[list[Call] | None]:
         """Return the calls of a turn that the request does not cover, or None if they are not all known."""
         other = Work(self.request)
         try:
@@ -233,7 +233,7 @@ class Work:
             return None
         return None if other.has_open_job else other.calls
 
-    def _choose_tasks(self, later: list[WorkflowEcho], now_ms: int) -> list[WorkflowEcho]:
+    def _choose_tasks(self, later: list[StatusRecord], now_ms: int) -> list[StatusRecord]:
         """Return the tasks to roll back. One without changes counts if that decides whether it runs again."""
         own = self.own
         offer = require_offer(own)
@@ -278,7 +278,7 @@ class Work:
         self.request = request._replace(id=own.workflow_id, run=run)
         self._reason = own.attributes.get(OBJECTION, "")
 
-    def read_calls(self, tasks: list[WorkflowEcho], *, is_confirmed: bool = False) -> Flow[None]:
+    def read_calls(self, tasks: list[StatusRecord], *, is_confirmed: bool = False) -> Flow[None]:
         """Make these the request's tasks."""
         calls = []
         self._hidden = set()
@@ -300,7 +300,7 @@ class Work:
         if any(each.state is CallState.FINAL for each in calls) and not is_confirmed:
             raise RefusedError("final")
 
-    def _list_calls(self, task: WorkflowEcho) -> Flow[list[Call]]:
+    def _list_calls(self, task: StatusRecord) -> Flow[list[Call]]:
         offer = require_offer(task)
         if offer.entries is None:
             raise RefusedError("too_large")
@@ -327,7 +327,7 @@ class Work:
             calls.append(Call(task, self._starts[entry.step], entry.state, outcome, entry.is_unconfirmed, was_found))
         return calls
 
-    def _list_child(self, parent: WorkflowEcho, entry: Entry) -> Flow[list[Call]]:
+    def _list_child(self, parent: StatusRecord, entry: Entry) -> Flow[list[Call]]:
         child = yield LookUp(entry.child)
         if child is None:  # the processor has evicted it
             child = yield ReadLastStatus(entry.child)
@@ -343,7 +343,7 @@ class Work:
             return [it._replace(state=CallState.FINAL) if it.is_left_for_good else it for it in calls]
         return [it._replace(state=entry.state) if it.state is CallState.UNDOABLE else it for it in calls]
 
-    def _read_events(self, task: WorkflowEcho, offer: Offer) -> Flow[None]:
+    def _read_events(self, task: StatusRecord, offer: Offer) -> Flow[None]:
         self._read_to[task.workflow_id] = offer.last_offset
         try:
             history = yield ReadHistory(task.workflow_offset, offer.last_offset, task.workflow_id)
@@ -360,7 +360,7 @@ class Work:
                 self._outcomes[shorten(event.step_id or "")] = event
 
 
-def _explain_hidden_run(parent: WorkflowEcho, starts: list[CallState], listed: list[Call]) -> str:
+def _explain_hidden_run(parent: StatusRecord, starts: list[CallState], listed: list[Call]) -> str:
     """Return the refusal for a child that looks undone although one of its runs is not, or "".
 
     Only a child's newest run is listed, and a job that is delivered again may have begun a new one. No run is listed
@@ -371,7 +371,7 @@ def _explain_hidden_run(parent: WorkflowEcho, starts: list[CallState], listed: l
     """
     if any(each.state not in _SETTLED for each in listed):
         return ""
-    has_loss = parent.phase in TURNED_PHASES and CallState.FINAL in starts
+    has_loss = parent.phase in ROLLBACK_PHASES and CallState.FINAL in starts
     if len(starts) == 1:
         return "missed" if has_loss and not listed else ""
     if CallState.PENDING in starts:
@@ -380,13 +380,13 @@ def _explain_hidden_run(parent: WorkflowEcho, starts: list[CallState], listed: l
     return "missed" if has_loss and not is_loss_listed else ""
 
 
-def _refresh(task: WorkflowEcho) -> Flow[WorkflowEcho]:
+def _refresh(task: StatusRecord) -> Flow[StatusRecord]:
     """Return the processor's status of a task in place of the index's copy, unless it has evicted the task."""
     held = yield LookUp(task.workflow_id)
     return held or task
 
 
-def _has_intent(task: WorkflowEcho) -> bool:
+def _has_intent(task: StatusRecord) -> bool:
     """Return whether an undo has been announced. A second click may then find the index behind that rollback."""
     offer = read_offer(task)
     return offer is not None and offer.intent is not None
@@ -400,28 +400,28 @@ def _find_thread(workflow_id: str, offer: Offer | None) -> str:
     return name_thread(prefix + slash) if slash else ""
 
 
-def require_offer(task: WorkflowEcho) -> Offer:
+def require_offer(task: StatusRecord) -> Offer:
     if (offer := read_offer(task)) is None:
         raise RefusedError("busy" if task.phase in _OPEN else "no_consent")
     return offer
 
 
-def _awaits_operator(task: WorkflowEcho) -> bool:
+def _awaits_operator(task: StatusRecord) -> bool:
     """Return whether a rollback needs a decision. It may be one about a newer turn, whose undo comes first."""
     return bool(task.dead_undos) or (task.phase is Phase.TURNED and not task.open_undos)
 
 
-def _may_go_on(task: WorkflowEcho) -> bool:
+def _may_go_on(task: StatusRecord) -> bool:
     """Return whether a task can make further calls without anyone's answer."""
     is_paused = PAUSED in task.attributes and task.attributes.get(PAUSE_KIND) != PauseKind.RETRY
     return task.phase in _OPEN and not is_paused
 
 
-def _is_running(task: WorkflowEcho) -> bool:
+def _is_running(task: StatusRecord) -> bool:
     return task.phase in _OPEN and read_offer(task) is None
 
 
-def _find_answer(message_id: str, tasks: list[WorkflowEcho]) -> WorkflowEcho | None:
+def _find_answer(message_id: str, tasks: list[StatusRecord]) -> StatusRecord | None:
     """Return the latest task for a message. A running task has no offer, so it may be that one."""
     for task in reversed(tasks):
         if (offer := read_offer(task)) and offer.message == shorten(message_id):
@@ -429,7 +429,7 @@ def _find_answer(message_id: str, tasks: list[WorkflowEcho]) -> WorkflowEcho | N
     return next(filter(_is_running, tasks), None)
 
 
-def _is_further_message(task: WorkflowEcho, own: WorkflowEcho) -> bool:
+def _is_further_message(task: StatusRecord, own: StatusRecord) -> bool:
     """Return whether a later message has gone on with a turn's work, so that it can neither stay nor go unasked."""
     offer = read_offer(task)
     is_other_message = offer is not None and offer.message != require_offer(own).message

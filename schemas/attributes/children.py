@@ -46,7 +46,7 @@ SINCE_MS = declare("since_ms", "WorkflowEvent", NUMBER, "0.2.0")
 AS_OF = declare("as_of", "WorkflowEvent Timeout", NUMBER, "0.2.0")
 """On CHILD_CLOSED and on a lane's timeout, the offset in the writer's partition that the event reflects."""
 
-UNBORN = declare("unborn", "WorkflowEvent", FLAG, "0.2.0")
+CHILD_NOT_STARTED = declare("unborn", "WorkflowEvent", FLAG, "0.2.0")
 """On CHILD_CLOSED, the announced child has not started."""
 
 CHILD_OFFSET = declare("child_workflow_offset", "WorkflowEvent", NUMBER, "0.2.0")

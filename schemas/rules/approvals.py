@@ -29,9 +29,9 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from amends.schemas._record import replace
-from amends.schemas.commands import ToldApproval
+from amends.schemas.commands import ApprovalReport
 from amends.schemas.contract import ENDLESS_MS
-from amends.schemas.facts import ApprovalTerms, Decision, Resolution, StepEvent
+from amends.schemas.facts import Decision, RequestedApproval, Resolution, StepEvent
 from amends.schemas.rules.incident_decisions import is_same_person
 
 APPROVAL_INCIDENT = "approval"
@@ -68,13 +68,13 @@ def build_withdrawal(request: StepEvent, at_ms: int) -> StepEvent:
     return replace(request, approval=replace(request.approval, stands_ms=0), timestamp_ms=at_ms)
 
 
-def is_withdrawal(terms: ApprovalTerms) -> bool:
+def is_withdrawal(terms: RequestedApproval) -> bool:
     """Return whether a REQUESTED event with these terms withdraws the step's request."""
     return terms.stands_ms == 0
 
 
 def request_approval(
-    before: Approval | None, terms: ApprovalTerms, agent_id: str, epoch: int, offset: int, at_ms: int
+    before: Approval | None, terms: RequestedApproval, agent_id: str, epoch: int, offset: int, at_ms: int
 ) -> Approval:
     """Apply a request. An earlier request with the same arguments is kept if it is still valid or was rejected."""
     if before is not None and before.argument_digest == terms.argument_digest:
@@ -145,7 +145,7 @@ def decide_approval(approval: Approval, resolution: Resolution, epoch: int, at_m
 
 
 def use_grant(
-    approval: Approval, terms: ApprovalTerms | None, attempt: str, epoch: int, at_ms: int, *, sent: str = ""
+    approval: Approval, terms: RequestedApproval | None, attempt: str, epoch: int, at_ms: int, *, sent: str = ""
 ) -> Approval | str:
     """Apply the STARTED of `attempt`. Return the new approval, or the reason why the attempt was not approved.
 
@@ -180,7 +180,7 @@ def release_grant(approval: Approval, attempt: str) -> Approval:
     return approval._replace(state=ApprovalState.GRANTED, used_by="", refused="")
 
 
-def published_approval(step_id: str, approval: Approval, epoch: int, *, is_open: bool = False) -> ToldApproval | None:
+def published_approval(step_id: str, approval: Approval, epoch: int, *, is_open: bool = False) -> ApprovalReport | None:
     """Return the approval status to publish to an agent in `epoch`, or None if the agent does not need it.
 
     Published are requests and grants of this epoch, all rejections, and a grant that two attempts tried to use. While
@@ -192,7 +192,7 @@ def published_approval(step_id: str, approval: Approval, epoch: int, *, is_open:
     is_over = approval.epoch != epoch and (is_used or not is_open)
     if not rejected and ((is_used and not approval.refused) or is_over):
         return None
-    return ToldApproval(
+    return ApprovalReport(
         step_id,
         approval.state.value,
         approval.epoch,

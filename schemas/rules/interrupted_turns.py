@@ -10,7 +10,7 @@ from __future__ import annotations
 from amends.schemas.attributes.chats import (
     INTERRUPTION,
 )
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 
 # The values of `INTERRUPTION`.
 UNCONTINUED = "uncontinued"  # it has effects, and its thread has had no answer since
@@ -21,16 +21,16 @@ HELD_MS = 3 * 86_400_000
 """How much longer the processor holds a turn that nobody has continued, so that operators find it after a weekend."""
 
 
-def is_interrupted(status: WorkflowEcho) -> bool:
+def is_interrupted(status: StatusRecord) -> bool:
     """Return whether a turn has kept its finished calls without giving its answer."""
     return INTERRUPTION in status.attributes and status.phase in (Phase.FINISHING, Phase.SUCCEEDED)
 
 
-def is_answered(status: WorkflowEcho) -> bool:
+def is_answered(status: StatusRecord) -> bool:
     """Return whether a turn has succeeded without an interruption."""
     return INTERRUPTION not in status.attributes and status.phase in (Phase.FINISHING, Phase.SUCCEEDED)
 
 
-def is_uncontinued(status: WorkflowEcho) -> bool:
+def is_uncontinued(status: StatusRecord) -> bool:
     """Return whether such a turn may have left half of its work."""
     return is_interrupted(status) and status.attributes[INTERRUPTION] == UNCONTINUED

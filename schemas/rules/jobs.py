@@ -28,7 +28,7 @@ from amends.schemas.attributes.jobs import (
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
-from amends.schemas.facts import Fact, StepEvent, StepStatus, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, StepEvent, StepStatus, WorkflowEvent
 
 RETRY = "retry"
 """The value of `on_existing` in a job's STARTED. Processors treat it like `refuse`."""
@@ -62,7 +62,7 @@ def is_run_again(tool_name: str) -> bool:
     return tool_name in (POSTGRES_TRANSACTION, "postgres.unprotected")
 
 
-def follow_commits(uncommitted: set[str], event: Fact) -> None:
+def follow_commits(uncommitted: set[str], event: LedgerEvent) -> None:
     """Update the set of steps whose writes are not known to have been committed, for the ledger's next event."""
     if isinstance(event, WorkflowEvent):
         uncommitted.discard(event.attributes.get(COMMITTED, ""))

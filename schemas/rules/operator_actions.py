@@ -34,7 +34,7 @@ from amends.schemas.attributes.decisions import (
 )
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.commands import DeadLetter, Incident, IncidentState
-from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import Decision, LedgerEvent, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import breaker_reset_key, incident_id, record_key
 from amends.schemas.rules.incident_decisions import BLOCKED_KIND, PAUSED_KIND, UNVERIFIED_DECISION, decision_word
 
@@ -83,7 +83,7 @@ class Target(NamedTuple):
         return incident_id("", -1, self.incident_kind, f"{self.kind}:{self.name}")
 
 
-def action_of(event: Fact | None) -> Action | None:
+def action_of(event: LedgerEvent | None) -> Action | None:
     """Return the action that an event states, or None for any other event."""
     if not isinstance(event, Resolution) or event.decision is not Decision.RETRY or event.writer is not Party.PERSON:
         return None
@@ -99,7 +99,7 @@ def action_name(event: Resolution | WorkflowEvent) -> str:
     return decision_word(event) if action is None else action.value
 
 
-def target_of(record: Fact | Incident) -> Target | None:
+def target_of(record: LedgerEvent | Incident) -> Target | None:
     """Return the tool or lane that a record names, or None if it names no valid one."""
     target = Target(record.attributes.get(TARGET_KIND, ""), record.attributes.get(TARGET, ""))
     return target if _is_valid(target) else None

@@ -6,7 +6,7 @@ writes `on_existing=acquire` instead, and the processor's `is_free_for` accepts 
 | The workflow | The STARTED is accepted if |
 |---|---|
 | is paused | `paused_by` names the scope that paused it, so that it cannot take a later pause |
-| was cancelled, is vacant, or has been silent for half its lease | always |
+| was cancelled, awaits an agent, or has been silent for half its lease | always |
 | is in any state, and the STARTED has `silent_since` | no agent has written at or after that offset |
 
 A refused STARTED renews no lease. Its status record names the owner, who answers with a heartbeat. The newcomer waits

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from amends.schemas.facts import Fact, Resolution, StepEvent, UndoEvent
+from amends.schemas.facts import LedgerEvent, Resolution, StepEvent, UndoEvent
 from amends.schemas.keys import digest
 from amends.schemas.text import valid_text
 
 RESOURCE_IDS_MAX = 100
 
 
-def without_output[Event: Fact](event: Event) -> Event:
+def without_output[Event: LedgerEvent](event: Event) -> Event:
     """Return the event without its output, which is by far its largest part. A `StepEvent` keeps the digest."""
     match event:
         case StepEvent(output_payload=bytes(output)):

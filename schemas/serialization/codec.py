@@ -19,11 +19,11 @@ from amends.schemas.commands import (
     Incident,
     ProbeCommand,
     ResendCommand,
+    StatusRecord,
     UndoCommand,
-    WorkflowEcho,
 )
 from amends.schemas.contract import Contract
-from amends.schemas.facts import Carry, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
+from amends.schemas.facts import Resolution, Snapshot, StepEvent, Timeout, UndoEvent, WorkflowEvent
 from amends.schemas.serialization import codegen
 from amends.schemas.serialization.avro_primitives import Reader
 from amends.schemas.serialization.registry_framing import FRAME_BYTES, SCHEMA_HEADER, Framing, HasHeaders, framed_id
@@ -35,11 +35,11 @@ Record = (
     | UndoEvent
     | Resolution
     | Timeout
-    | Carry
+    | Snapshot
     | UndoCommand
     | ProbeCommand
     | ResendCommand
-    | WorkflowEcho
+    | StatusRecord
     | Incident
     | DeadLetter
     | Contract
@@ -52,11 +52,11 @@ WIRE_NAMES: Mapping[type, str] = {
     UndoEvent: "UndoEvent",
     Resolution: "Resolution",
     Timeout: "Timeout",
-    Carry: "Carry",
+    Snapshot: "Carry",
     UndoCommand: "UndoCommand",
     ProbeCommand: "ProbeCommand",
     ResendCommand: "ResendCommand",
-    WorkflowEcho: "WorkflowEcho",
+    StatusRecord: "WorkflowEcho",
     Incident: "Incident",
     DeadLetter: "DeadLetter",
     Contract: "Contract",
@@ -77,11 +77,11 @@ FINGERPRINTS: Mapping[type[Record], str] = {
     UndoEvent: "e684203d11d1e87b",
     Resolution: "89611c01f7284c91",
     Timeout: "805b4a93e5c364e2",
-    Carry: "66b9f7f83b50eaf4",
+    Snapshot: "66b9f7f83b50eaf4",
     UndoCommand: "e5188ed1475ec269",
     ProbeCommand: "15064c99b20f38da",
     ResendCommand: "b2dad88865c35dd3",
-    WorkflowEcho: "b5f4f3cfca63075a",
+    StatusRecord: "b5f4f3cfca63075a",
     Incident: "4a1fe017cb5d8666",
     DeadLetter: "8797431fa218c131",
     Contract: "6bae4714a0dbfe52",

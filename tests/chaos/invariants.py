@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from tests.chaos.external_services import Effect
 
 from amends.schemas.attributes.undos import REPORTED_DONE
-from amends.schemas.commands import Incident, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, Phase, StatusRecord
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -39,8 +39,8 @@ class Case:
 
     name: str
     effects: Sequence[Effect]
-    events: Sequence[tuple[int, Fact]]
-    status: WorkflowEcho | None
+    events: Sequence[tuple[int, LedgerEvent]]
+    status: StatusRecord | None
     incidents: Sequence[Incident]
     agent_report: str | None
     open_incidents: Sequence[Incident] = field(default=())

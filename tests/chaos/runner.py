@@ -31,7 +31,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.local.servers.redis import RedisServer, start_redis
 from amends.local.supervision.child_process import free_port
 from amends.local.supervision.components import ManagedProcesses, environment, make_topics
-from amends.schemas.facts import Fact
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.serialization.codec import decode
 from amends.schemas.topics import TRANSACTIONS
 
@@ -246,10 +246,10 @@ class Chaos:
     def _case(self, name: str, agent_report: str | None, parent: Case | None = None) -> Case:
         incidents = [found for found in self.watch.incidents.values() if found.workflow_id == name]
         opened = [found for found in self.watch.open_incidents() if found.workflow_id == name]
-        events: list[tuple[int, Fact]] = []
+        events: list[tuple[int, LedgerEvent]] = []
         for record in self.watch.events.get(name, []):
             found = decode(record.value)
-            if isinstance(found, Fact):
+            if isinstance(found, LedgerEvent):
                 events.append((record.offset, found))
         effects = self.services.effects.get(name, [])
         return Case(name, effects, events, self.watch.statuses.get(name), incidents, agent_report, opened, parent)

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from tests.chaos.external_services import Effect
 from tests.chaos.invariants import Case, check_guarantees
 
-from amends.schemas.commands import EndedEpoch, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import EndedEpoch, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.facts import (
-    Fact,
+    LedgerEvent,
     Party,
     StepEvent,
     StepStatus,
@@ -29,7 +29,7 @@ class World:
 
     serial: int = 0
     effects: list[Effect] = field(default_factory=list)
-    events: list[tuple[int, Fact]] = field(default_factory=list)
+    events: list[tuple[int, LedgerEvent]] = field(default_factory=list)
     incidents: list[Incident] = field(default_factory=list)
     parent: Case | None = None
 
@@ -62,7 +62,7 @@ class World:
 
     def case(self, phase: Phase | None, agent_report: str = "", undone_to: int | None = None, name: str = NAME) -> Case:
         turns = () if undone_to is None else (EndedEpoch(0, undone_to),)
-        status = None if phase is None else WorkflowEcho(name, 0, 1, phase, 99, turns=turns)
+        status = None if phase is None else StatusRecord(name, 0, 1, phase, 99, turns=turns)
         return Case(name, self.effects, self.events, status, self.incidents, agent_report, self.incidents, self.parent)
 
     def announce_child(self) -> None:
@@ -73,7 +73,7 @@ class World:
         self.serial += 1
         return self.serial
 
-    def _append(self, event: Fact) -> None:
+    def _append(self, event: LedgerEvent) -> None:
         self.events.append((len(self.events), event))
 
 

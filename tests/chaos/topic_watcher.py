@@ -17,7 +17,7 @@ from amends.kafka.consume.group_consumer import PartitionConsumer
 from amends.kafka.errors import KafkaFault
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.rules.lane_reports import LANE_REPORT_PREFIX
 from amends.schemas.rules.lookups import LOOKUP_KEY
 from amends.schemas.serialization.codec import UnreadableRecord, decode
@@ -33,7 +33,7 @@ class TopicWatcher:
 
     settings: KafkaSettings
     events: dict[str, list[Record]] = field(default_factory=lambda: defaultdict(list))
-    statuses: dict[str, WorkflowEcho] = field(default_factory=dict)
+    statuses: dict[str, StatusRecord] = field(default_factory=dict)
     incidents: dict[str, Incident] = field(default_factory=dict)
     dead_letters: int = 0
     evictions: int = 0
@@ -156,7 +156,7 @@ class TopicWatcher:
             return
         if isinstance(found, Incident):
             self.incidents[found.incident_id] = found
-        elif isinstance(found, WorkflowEcho):
+        elif isinstance(found, StatusRecord):
             known = self.statuses.get(found.workflow_id)
             if known is None or found.folded_to >= known.folded_to:
                 self.statuses[found.workflow_id] = found

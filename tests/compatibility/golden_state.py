@@ -41,7 +41,7 @@ def published_after_restore(changelog: Changelog, offset: int) -> list[str]:
     partition.restored(offset)
     now_ms = json.loads(changelog[records.PARTITION_KEY])[0] + 3_600_000
     emitted = [*partition.outputs(now_ms), *partition.timeouts(now_ms)]
-    return sorted(_describe(decode(emission.value)) for emission in emitted if emission.value is not None)
+    return sorted(_describe(decode(output.value)) for output in emitted if output.value is not None)
 
 
 def _describe(record: Any) -> str:
@@ -86,7 +86,7 @@ def _checkpoints() -> list[tuple[Changelog, int]]:
         for key, value in made:
             keep(partition, key, value)
         if made:
-            found.append((dict(changelogs[partition]), partition.folded_to))
+            found.append((dict(changelogs[partition]), partition.applied_to))
         return made
 
     with pytest.MonkeyPatch.context() as patch:

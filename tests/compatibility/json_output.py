@@ -36,8 +36,8 @@ from amends.kafka.records import Ack, Record, TopicPartition
 from amends.kafka.schema_registry.subjects import Subject, examine, register
 from amends.kafka.signing.check import cluster_id
 from amends.kafka.signing.processors import Verification, compare_processors
-from amends.schemas.commands import DeadLetter, Incident, Phase, WorkflowEcho
-from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import DeadLetter, Incident, Phase, StatusRecord
+from amends.schemas.facts import LedgerEvent, Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.operator_actions import Target
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.released_schemas import incompatibilities
@@ -264,7 +264,7 @@ def _sample_topics() -> dict[str, list[Record]]:
         _sample(WorkflowEvent, status=WorkflowStatus.STARTED),
         _sample(StepEvent, status=StepStatus.STARTED),
         _sample(WorkflowEvent, status=WorkflowStatus.CHILD_STARTED),
-        *(_sample(event) for event in typing.get_args(Fact)),
+        *(_sample(event) for event in typing.get_args(LedgerEvent)),
     ]
     incidents = [
         _sample(Incident, incident_id="failed", kind="undo_failed"),
@@ -277,7 +277,7 @@ def _sample_topics() -> dict[str, list[Record]]:
     records = [*((TEXT, encode(event)) for event in ledger), unreadable]
     values = {
         topics.ledger: [*records, *((IN_BACKOFF, value) for value in _events_of_a_failed_undo(len(records)))],
-        topics.workflows: [(TEXT, encode(_sample(WorkflowEcho, phase=Phase.RUNNING)))],
+        topics.workflows: [(TEXT, encode(_sample(StatusRecord, phase=Phase.RUNNING)))],
         topics.incidents: [(incident.incident_id, encode(incident)) for incident in incidents],
         topics.undo_dead_letters("default"): [(TEXT, encode(_sample(DeadLetter, incident_id="failed")))],
         topics.ledger_dead_letters: [unreadable],

@@ -16,7 +16,7 @@ from amends.producers.model.effects import StatusView
 from amends.producers.model.rollback_report import ACCEPTED_LOSS, build_rollback_report, build_workflow_story
 from amends.schemas import later_updates
 from amends.schemas._record import replace
-from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord, ToldStep
 from amends.schemas.contract import HAS_SECRETS
 from amends.schemas.rules.pauses import is_kept_open
 from amends.tools.contracts.ready_made import HIDDEN_TEXT
@@ -80,7 +80,7 @@ def test_the_reason_for_a_pause_decides_only_without_its_kind(attributes, expect
 @pytest.mark.parametrize(("attributes", "expected"), [({}, "a"), ({"undone_steps": "01"}, "b")])
 def test_the_fate_of_a_step_decides_only_without_the_attribute(attributes, expected):
     steps = ToldStep("a", "tool", "", "undone", False), ToldStep("b", "tool", "", "reworded", False)
-    status = WorkflowEcho(
+    status = StatusRecord(
         workflow_id="w",
         workflow_offset=0,
         epoch=1,

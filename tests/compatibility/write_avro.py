@@ -14,13 +14,13 @@ from enum import Enum
 from pathlib import Path
 from typing import Any
 
-from amends.schemas.commands import ToldApproval
-from amends.schemas.facts import ApprovalTerms
+from amends.schemas.commands import ApprovalReport
+from amends.schemas.facts import RequestedApproval
 from amends.schemas.serialization.codec import RECORDS, WIRE_NAMES
 
 NAMESPACE = "amends"
 SCHEMAS = Path(__file__).parents[2] / "schemas/avro"
-NESTED_NAMES: Mapping[type, str] = {ApprovalTerms: "ApprovalTerms", ToldApproval: "ToldApproval"}
+NESTED_NAMES: Mapping[type, str] = {RequestedApproval: "ApprovalTerms", ApprovalReport: "ToldApproval"}
 """The Avro names of nested records, where the class may be called otherwise. Only the schemas contain these names."""
 
 

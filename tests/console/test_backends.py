@@ -47,7 +47,7 @@ def fail_after_a_mail(deployment):
 
 
 @pytest.fixture(scope="module")
-def scene(deployment):
+def scenario(deployment):
     """A state that does not change by itself, so that two commands can be compared."""
     done = deployment.order(ODD_ID, agent="Odd_Agent", note="<b>\x1b[2J")
     stuck = deployment.stuck_refunds(3)
@@ -139,8 +139,8 @@ DRY = "--reason why --by bob --dry-run"
         (f"incidents retry --tool payments.charge {DRY}", 0),
     ],
 )
-def test_both_backends_print_the_same(deployment, scene, command, code, style):
-    arguments = [word.format(**vars(scene)) for word in command.split()] + ["--json"] * (style == "json")
+def test_both_backends_print_the_same(deployment, scenario, command, code, style):
+    arguments = [word.format(**vars(scenario)) for word in command.split()] + ["--json"] * (style == "json")
     direct, through_api = deployment.cli(*arguments), deployment.cli(*arguments, api=True)
     assert direct[0] == code, direct
     # With a console, the runbook is a link to it.
@@ -155,7 +155,7 @@ def test_both_backends_print_the_same(deployment, scene, command, code, style):
     assert without_clock(through_api) == without_clock(tuple(map(str, direct)))
 
 
-def test_a_parent_shows_the_amount_of_its_grandchild(deployment, scene):
+def test_a_parent_shows_the_amount_of_its_grandchild(deployment, scenario):
     shown = deployment.cli("workflows", "show", "trip")[1]
     assert re.search(r"- - seat +TURNED +1 +45.00 EUR +45.00 EUR", shown), shown
     assert re.search(r"^at risk:? +45.00 EUR", shown, re.MULTILINE), shown
@@ -230,7 +230,7 @@ def test_an_approval_through_the_api_lets_the_call_through(deployment):
 
 
 @pytest.mark.parametrize("api", [False, True])
-def test_a_misspelt_tool_gets_the_nearest_name(deployment, scene, api):
+def test_a_misspelt_tool_gets_the_nearest_name(deployment, scenario, api):
     """The further names may differ, because only the console knows the tools that have no incident."""
     code, out, err = deployment.cli("incidents", "list", "--tool", "payments.chrage", "--json", api=api)
     assert (code, json.loads(out)) == (0, [])
@@ -254,8 +254,8 @@ def test_the_page_and_the_command_show_a_transactions_rows_by_table(deployment):
     assert shown["tables"] == [{"table": table, **tables[table]}]
 
 
-def test_an_incident_prints_the_arguments_of_its_call_without_secrets(deployment, scene):
-    (incident,) = deployment.open_incidents(scene.mailed)
+def test_an_incident_prints_the_arguments_of_its_call_without_secrets(deployment, scenario):
+    (incident,) = deployment.open_incidents(scenario.mailed)
     for options in ((), ("--json",)):
         out = deployment.cli("incidents", "show", incident.incident_id, *options, api=True)[1]
         assert ("customer@example.com" in out, "message-7" in out, "hunter2" in out) == (True, True, False)

@@ -46,7 +46,7 @@ topics.MINUTE_MS = 100
 if "processor" in sys.orig_argv:
     import amends.processors.service.run as run
     config = run.PartitionConfig
-    run.PartitionConfig = lambda **terms: config(**terms | {"grace_ms": 2_000, "held_longer_ms": 0})
+    run.PartitionConfig = lambda **options: config(**options | {"grace_ms": 2_000, "held_longer_ms": 0})
 if "console" in sys.orig_argv:
     import amends.console.store.follower as follower
     assert follower.PRUNE_S

@@ -69,7 +69,7 @@ def killed(kafka, redis_url, tmp_path_factory):
             assert subprocess.run(command, cwd=ROOT, env=env, check=False).returncode == -signal.SIGKILL
             eventually(lambda: len(spans("undo ")) == 4 and (logs / "console").read_text(), DEADLINE_S)
     events = [
-        decode_ledger_entry(record).fact for record in read_partition(settings, settings.topics.ledger, b"trip-1")
+        decode_ledger_entry(record).event for record in read_partition(settings, settings.topics.ledger, b"trip-1")
     ]
     started = [e for e in events if isinstance(e, StepEvent) and e.status is StepStatus.STARTED]
     calls = {event.step_id: event.traceparent for event in started if event.agent_id == "booking"}

@@ -28,7 +28,7 @@ TIMES = re.compile(r"^took (\S+) s, on a core (\S+) and (\S+)$", re.MULTILINE)
 BUILD_TOOLS = ("gcc", "cc", "make", "git")
 STOPS = ("processor-1", "processor-faust-1", "compensator-1", "warehouse")
 FAUST = "faust"
-SCENES_OF_FAUST = ("killed", "clean")
+SCENARIOS_OF_FAUST = ("killed", "clean")
 SERVERS = "tests/integration/test_local_servers.py"
 OF_CONTAINERS = (
     f"{SERVERS}::test_apache_kafka_keeps_acknowledged_records_over_a_kill_and_a_restart",
@@ -63,25 +63,25 @@ def say(line: str) -> None:
     print(f"{time.strftime('%H:%M:%S')}  {line}", flush=True)
 
 
-def _run(engine: Docker, scenes: Sequence[str], *, timeline: bool) -> list[str]:
+def _run(engine: Docker, scenarios: Sequence[str], *, timeline: bool) -> list[str]:
     for image in have_images(engine):
         say(f"{image} could not be pulled, so a substitute was built from packages")
     try:
         build_ours(engine)
-        return [*_image(engine), *_up(engine, scenes, timeline=timeline), *_served(engine)]
+        return [*_image(engine), *_up(engine, scenarios, timeline=timeline), *_served(engine)]
     finally:
         for tag in OURS.values():
             engine.run("image", "rm", "--force", tag, check=False)
 
 
-def _up(engine: Docker, scenes: Sequence[str], *, timeline: bool) -> list[str]:
+def _up(engine: Docker, scenarios: Sequence[str], *, timeline: bool) -> list[str]:
     problems: list[str] = []
     with project(engine, [FAUST]) as up:
         say(f"up and healthy: {', '.join(up.running())}")
-        for scene in scenes:
-            problems += _run_scenario(up, scene, timeline=timeline)
-        for scene in (scene for scene in SCENES_OF_FAUST if scene in scenes):
-            problems += _run_scenario(up, scene, FAUST, timeline=timeline)
+        for scenario in scenarios:
+            problems += _run_scenario(up, scenario, timeline=timeline)
+        for scenario in (scenario for scenario in SCENARIOS_OF_FAUST if scenario in scenarios):
+            problems += _run_scenario(up, scenario, FAUST, timeline=timeline)
         problems += list(_console(up))
         problems += list(_stops(up))
     if left := up.left():
@@ -89,13 +89,13 @@ def _up(engine: Docker, scenes: Sequence[str], *, timeline: bool) -> list[str]:
     return problems
 
 
-def _run_scenario(up: Project, scene: str, engine: str = "", *, timeline: bool) -> list[str]:
+def _run_scenario(up: Project, scenario: str, engine: str = "", *, timeline: bool) -> list[str]:
     begun_s = time.monotonic()
-    played = play(up, scene, engine)
+    played = play(up, scenario, engine)
     if timeline:
         print(played.timeline)
-    problems = played.list_problems(scene)
-    name = f"{scene} on {engine}" if engine else scene
+    problems = played.list_problems(scenario)
+    name = f"{scenario} on {engine}" if engine else scenario
     word = "failed" if problems else "passed"
     say(f"scenario {name}: {word} after {time.monotonic() - begun_s:.0f} s; {'; '.join(played.faults)}")
     up.wait_until_healthy()

@@ -62,18 +62,18 @@ class ScenarioResult:
     timeline: str = ""
     faults: list[str] = field(default_factory=list[str])
 
-    def list_problems(self, scene: str) -> list[str]:
-        missing = len(FAULTS[scene]) - len(self.faults)
-        problems = [f"{scene}: {missing} of its faults were not injected"] if missing else []
+    def list_problems(self, scenario: str) -> list[str]:
+        missing = len(FAULTS[scenario]) - len(self.faults)
+        problems = [f"{scenario}: {missing} of its faults were not injected"] if missing else []
         if self.exit_code != 0 or "All is well" not in self.timeline:
-            problems.append(f"{scene} exited with {self.exit_code}:\n{self.timeline}")
+            problems.append(f"{scenario} exited with {self.exit_code}:\n{self.timeline}")
         return problems
 
 
-def play(project: Project, scene: str, engine: str = "") -> ScenarioResult:
+def play(project: Project, scenario: str, engine: str = "") -> ScenarioResult:
     """Run a scenario in containers, inject its faults and wait for its end. `Fault` explains `engine`."""
     played = ScenarioResult()
-    waiting = list(FAULTS[scene])
+    waiting = list(FAULTS[scenario])
 
     def look(line: str) -> None:
         for fault in list(waiting):
@@ -83,6 +83,6 @@ def play(project: Project, scene: str, engine: str = "") -> ScenarioResult:
                 played.faults.append(inject(project, found, engine))
 
     played.exit_code, played.timeline = project.follow(
-        f"demo-{engine}" if engine else "demo", "--scene", scene, on_line=look
+        f"demo-{engine}" if engine else "demo", "--scene", scenario, on_line=look
     )
     return played

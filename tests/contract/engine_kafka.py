@@ -79,7 +79,7 @@ class KafkaWorld:
         *,
         fault: Fault | None = None,
         at: str = "",
-        refold: bool = False,
+        rebuild: bool = False,
         **settings: object,
     ) -> None:
         """See `World`. `settings`: more of the processor's."""
@@ -93,7 +93,7 @@ class KafkaWorld:
             },
             "fault": fault,
             "at": at,
-            "refold": refold,
+            "refold": rebuild,
         }
         out, err = self.folder / f"{name}.out", self.folder / f"{name}.err"
         with out.open("wb") as stdout, err.open("wb") as stderr:
@@ -142,8 +142,8 @@ class KafkaWorld:
         """Return the partitions that a process has had, one share after the other."""
         return [share for share, _ in groupby(report["partitions"] for report in self._processes[name].reports())]
 
-    def await_folded(self, facts: int) -> None:
-        until(lambda: sum(count.count for count in self.state().values()) >= facts, self._words)
+    def await_applied(self, events: int) -> None:
+        until(lambda: sum(count.count for count in self.state().values()) >= events, self._words)
 
     def await_state(self, state: dict[bytes, Count]) -> None:
         until(lambda: self.state() == state, lambda: f"{self.state()} is not {state}\n{self._words()}")
@@ -199,7 +199,7 @@ class KafkaWorld:
 
 
 def until(true: Callable[[], bool], words: Callable[[], str]) -> None:
-    """Wait for a fact, with a deadline."""
+    """Wait for an event, with a deadline."""
     give_up_at = time.monotonic() + DEADLINE_S
     while not true():
         assert time.monotonic() < give_up_at, words()

@@ -38,14 +38,14 @@ def main() -> int:
 
     settings = ProcessorSettings(**given["processor"])
 
-    def fold(partition: int) -> Tally:
+    def build_state_machine(partition: int) -> Tally:
         return Tally(partition, kafka.topics)
 
     if settings.engine == FAUST:
         from amends.processors.engines.faust.worker import make_app  # the other engine need not pay for this import
 
-        return run_faust(make_app(kafka, settings, fold, refold=given["refold"], faults=faults))
-    engine = TransactionalEngine(kafka, settings, fold, refold=given["refold"], faults=faults)
+        return run_faust(make_app(kafka, settings, build_state_machine, rebuild=given["refold"], faults=faults))
+    engine = TransactionalEngine(kafka, settings, build_state_machine, rebuild=given["refold"], faults=faults)
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: engine.stop())
     with reported(lambda: engine.progress):

@@ -22,7 +22,7 @@ class World(Protocol):
     """Processes that run one engine over one ledger of two partitions."""
 
     def append(self, key: bytes, value: bytes) -> int:
-        """Append a fact to the key's partition; return its offset."""
+        """Append an event to the key's partition; return its offset."""
         ...
 
     def start(self, name: str, *, fault: Fault | None = None, at: str = "") -> None:
@@ -49,8 +49,8 @@ class World(Protocol):
         """Wait until these processes own all partitions between them, each at least one."""
         ...
 
-    def await_folded(self, facts: int) -> None:
-        """Wait until `facts` facts are in the durable state."""
+    def await_applied(self, events: int) -> None:
+        """Wait until `events` events are in the durable state."""
         ...
 
     def await_state(self, state: dict[bytes, Count]) -> None:
@@ -70,7 +70,7 @@ class World(Protocol):
         ...
 
     def forget_ledger(self, key: bytes, before_offset: int) -> None:
-        """Let retention drop the facts of the key's partition below the offset."""
+        """Let retention drop the events of the key's partition below the offset."""
         ...
 
     def why_it_ended(self, name: str) -> str:
@@ -152,8 +152,8 @@ class MemoryWorld:
         assert all(owned)
         assert set.union(*owned) == set(range(PARTITIONS))
 
-    def await_folded(self, facts: int) -> None:
-        self._until(lambda: sum(count.count for count in self.state().values()) >= facts)
+    def await_applied(self, events: int) -> None:
+        self._until(lambda: sum(count.count for count in self.state().values()) >= events)
 
     def await_state(self, state: dict[bytes, Count]) -> None:
         self._until(lambda: self.state() == state)

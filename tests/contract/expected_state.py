@@ -15,23 +15,23 @@ KEYS = [f"workflow-{number}".encode() for number in range(8)]  # on both partiti
 
 
 class ExpectedState:
-    """Facts appended, and the state they must lead to."""
+    """Events appended, and the state they must lead to."""
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self.facts = 0
+        self.events = 0
         self.expected: dict[bytes, Count] = {}
         self._appended: list[tuple[bytes, int, bytes]] = []
 
-    def write(self, facts: int) -> int:
-        """Append facts to all keys in turn; return how many there are now."""
-        for _ in range(facts):
-            key = KEYS[self.facts % len(KEYS)]
-            value = b"fact %d" % self.facts
+    def write(self, events: int) -> int:
+        """Append events to all keys in turn; return how many there are now."""
+        for _ in range(events):
+            key = KEYS[self.events % len(KEYS)]
+            value = b"fact %d" % self.events
             offset = self._append(key, value)
-            self.expected[key] = self.expected.get(key, Count()).with_fact(offset, 0, value)
-            self.facts += 1
-        return self.facts
+            self.expected[key] = self.expected.get(key, Count()).with_event(offset, 0, value)
+            self.events += 1
+        return self.events
 
     def first_offset(self, key: bytes) -> int:
         return next(offset for written, offset, _ in self._appended if written == key)
@@ -42,11 +42,11 @@ class ExpectedState:
         self.expected.pop(key)
 
     def again(self, key: bytes) -> None:
-        """Have a key that was dropped counted anew, from its first fact."""
+        """Have a key that was dropped counted anew, from its first event."""
         self._append(key, b"again %d" % self.first_offset(key))
         count = Count()
         for written, offset, value in self._appended:
-            count = count.with_fact(offset, 0, value) if written == key else count
+            count = count.with_event(offset, 0, value) if written == key else count
         self.expected[key] = count
 
     def _append(self, key: bytes, value: bytes) -> int:

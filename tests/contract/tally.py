@@ -19,20 +19,20 @@ from amends.processors.model.messages import LedgerRecord, OutputRecord
 from amends.processors.output.backlog import Backlog
 from amends.schemas.topics import Topics
 
-CARRY = b"carry "
+SNAPSHOT = b"carry "
 
 
 @dataclass(frozen=True, slots=True)
 class Count:
     count: int = 0
     order: str = ""
-    folded_to: int = -1
+    applied_to: int = -1
     due_at_ms: int | None = None
-    parked_from: int | None = None
+    replay_from: int | None = None
     gone: bool = False
 
-    def with_fact(self, offset: int, appended_at_ms: int, value: bytes | None) -> Count:
-        if offset <= self.folded_to:
+    def with_event(self, offset: int, appended_at_ms: int, value: bytes | None) -> Count:
+        if offset <= self.applied_to:
             return self
         order = sha256(self.order.encode() + (value or b"-")).hexdigest()[:16]
         due_at_ms = self.due_at_ms
@@ -74,7 +74,7 @@ class Again:
     def take(self, record: LedgerRecord) -> None:
         assert self.from_offset <= record.offset <= self.to_offset
         if record.key == self.key and not self.count.gone:
-            self.count = self.count.with_fact(record.offset, record.appended_at_ms, record.value)
+            self.count = self.count.with_event(record.offset, record.appended_at_ms, record.value)
 
 
 class Tally:
@@ -83,7 +83,7 @@ class Tally:
     def __init__(self, partition: int, topics: Topics) -> None:
         self.partition = partition
         self.topics = topics
-        self.folded_to = -1
+        self.applied_to = -1
         self.counts: dict[bytes, Count] = {}
         self._to_emit: dict[bytes, None] = {}
         self._changed: dict[bytes, None] = {}
@@ -100,21 +100,21 @@ class Tally:
             self.counts[key] = decode(value)
 
     def recall(self, record: LedgerRecord) -> None:
-        if record.key is not None and (record.value or b"").startswith(CARRY):
-            self._recalled[record.key] = decode((record.value or b"").removeprefix(CARRY))
+        if record.key is not None and (record.value or b"").startswith(SNAPSHOT):
+            self._recalled[record.key] = decode((record.value or b"").removeprefix(SNAPSHOT))
 
-    def restored(self, folded_to: int) -> None:
+    def restored(self, applied_to: int) -> None:
         self.counts.update(self._recalled)
         self._changed.update(dict.fromkeys(self._recalled))
-        self.folded_to = folded_to
+        self.applied_to = applied_to
         self._to_emit.update((key, None) for key in self.counts)
         for key, count in self.counts.items():
-            if count.parked_from is not None:
-                self._park(key, count.parked_from, folded_to)
+            if count.replay_from is not None:
+                self._await_replay(key, count.replay_from, applied_to)
                 self._changed[key] = None
 
     def apply_record(self, record: LedgerRecord) -> None:
-        self.folded_to = record.offset
+        self.applied_to = record.offset
         if record.key is None:
             return
         if record.key in self._waiting:
@@ -130,22 +130,22 @@ class Tally:
             self._to_emit.pop(key)
             return
         if value.startswith(b"again "):
-            self.counts[key] = Count(parked_from=int(value.removeprefix(b"again ")))
-            self._park(key, int(value.removeprefix(b"again ")), record.offset)
+            self.counts[key] = Count(replay_from=int(value.removeprefix(b"again ")))
+            self._await_replay(key, int(value.removeprefix(b"again ")), record.offset)
             return
-        self.counts[key] = self.counts.get(key, Count()).with_fact(record.offset, record.appended_at_ms, record.value)
+        self.counts[key] = self.counts.get(key, Count()).with_event(record.offset, record.appended_at_ms, record.value)
 
-    def _park(self, key: bytes, from_offset: int, to_offset: int) -> None:
+    def _await_replay(self, key: bytes, from_offset: int, to_offset: int) -> None:
         self._waiting[key] = []
         self._wanted.append(Again(key, from_offset, to_offset))
 
-    def refolding(self) -> Again | None:
+    def next_replay(self) -> Again | None:
         if self._out is not None or not self._wanted:
             return None
         self._out = self._wanted.pop(0)
         return self._out
 
-    def refolded(self, stretch: Again) -> None:
+    def finish_replay(self, stretch: Again) -> None:
         assert stretch is self._out
         self._out = None
         self.counts[stretch.key] = stretch.count
@@ -156,7 +156,10 @@ class Tally:
     def outputs(self, now_ms: int) -> Sequence[OutputRecord]:
         found = [
             OutputRecord(
-                self.topics.workflows, key, encode(replace(self.counts[key], folded_to=self.folded_to)), self.partition
+                self.topics.workflows,
+                key,
+                encode(replace(self.counts[key], applied_to=self.applied_to)),
+                self.partition,
             )
             for key in self._to_emit
             if key in self.counts
@@ -164,11 +167,11 @@ class Tally:
         self._to_emit.clear()
         return found
 
-    def timeouts(self, folded_time_ms: int) -> Sequence[OutputRecord]:
+    def timeouts(self, applied_time_ms: int) -> Sequence[OutputRecord]:
         found: list[OutputRecord] = []
         for key, count in self.counts.items():
             due_at_ms = count.due_at_ms
-            if due_at_ms is None or due_at_ms > folded_time_ms or self._rang_for.get(key) == due_at_ms:
+            if due_at_ms is None or due_at_ms > applied_time_ms or self._rang_for.get(key) == due_at_ms:
                 continue
             self._rang_for[key] = due_at_ms
             found.append(OutputRecord(self.topics.ledger, key, b"rang", self.partition))

@@ -48,13 +48,13 @@ class Schedule:
         elif what == "crash":
             owner.crash()
         elif 0 in owner.partitions:
-            step = {"fold": owner.fold_next, "send": owner.send_next, "checkpoint": owner.checkpoint}
+            step = {"fold": owner.apply_next, "send": owner.send_next, "checkpoint": owner.checkpoint}
             {**step, "tick": owner.tick, "lose": owner.lose}[what](0)
 
     def append(self, key: bytes) -> None:
         value = b"%d" % self.now_ms
         offset = self.broker.append(TOPICS.ledger, key=key, value=value).offset
-        self.expected[key] = self.expected.get(key, Count()).with_fact(offset, 0, value)
+        self.expected[key] = self.expected.get(key, Count()).with_event(offset, 0, value)
 
     def state(self) -> dict[bytes, Count]:
         return {r.key or b"": decode(r.value or b"") for r in self.broker.read(TOPICS.changelog(), 0)}
@@ -70,9 +70,9 @@ def test_the_durable_state_always_matches_a_prefix_of_the_ledger(done: list[Acti
         schedule.act(action)
         committed = schedule.broker.committed("amends", TOPICS.ledger, 0) or 0
         wanted: dict[bytes, Count] = {}
-        for fact in schedule.broker.read(TOPICS.ledger, 0)[:committed]:
-            key = fact.key or b""
-            wanted[key] = wanted.get(key, Count()).with_fact(fact.offset, 0, fact.value)
+        for event in schedule.broker.read(TOPICS.ledger, 0)[:committed]:
+            key = event.key or b""
+            wanted[key] = wanted.get(key, Count()).with_event(event.offset, 0, event.value)
         assert schedule.state() == wanted
 
 

@@ -155,7 +155,7 @@ async def test_an_idle_connection_that_the_server_closed_is_replaced_silently(ow
         contextlib.aclosing(connect(own_redis.url)) as client,
         contextlib.aclosing(connect(own_redis.url)) as other,
     ):
-        registry = RedisRegistry(client, on_away=lambda: away.append(1))
+        registry = RedisRegistry(client, on_unreachable=lambda: away.append(1))
         (first,) = await registry.claim((ClaimRequest("k", 0, "a", LEASE_MS, "w"),))
         await cast("Any", other).client_kill_filter(_type="normal", skipme=True)
         (again,) = await registry.claim((ClaimRequest("k", 0, "a", LEASE_MS, "w"),))

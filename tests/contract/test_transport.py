@@ -65,7 +65,7 @@ ALWAYS, NEVER = 10**9, 0
 @pytest.fixture(params=[SEEK_COST_RECORDS, ALWAYS, NEVER], ids=["by worth", "following", "seeking"])
 def follower(request: pytest.FixtureRequest, settings: KafkaSettings) -> Iterator[LedgerFollower]:
     """A follower that follows on where that pays, always, or never."""
-    with LedgerFollower(settings, settings.topics.ledger, seek_facts=request.param) as follower:
+    with LedgerFollower(settings, settings.topics.ledger, seek_events=request.param) as follower:
         yield follower
 
 
@@ -349,7 +349,7 @@ async def test_a_follower_waits_for_upcoming_offsets_instead_of_seeking(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
     topic = settings.topics.ledger
-    with LedgerFollower(settings, topic, seek_facts=ALWAYS) as follower:
+    with LedgerFollower(settings, topic, seek_events=ALWAYS) as follower:
         ack = await publisher.publish(topic, key=b"k", value=b"", partition=0)
         await follower.read(0, b"k", ack.offset, ack.offset)
         for number in range(20):
@@ -377,7 +377,7 @@ async def test_a_first_read_of_a_partition_does_not_wait_for_another_that_is_idl
     settings: KafkaSettings, publisher: Publisher, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("amends.kafka.ledger_cache.follower.POLL_MS", 60_000)
-    with LedgerFollower(settings, settings.topics.ledger, seek_facts=ALWAYS) as follower:
+    with LedgerFollower(settings, settings.topics.ledger, seek_events=ALWAYS) as follower:
         (silent,) = write_all(publisher, follower.topic, ["k"], partition=0)
         await follower.read(0, b"k", silent, silent)
         looks = follower.looks
@@ -416,7 +416,7 @@ async def test_a_follower_replaces_a_client_that_lost_a_partition_and_misses_not
 
     monkeypatch.setattr("amends.kafka.ledger_cache.follower.PartitionConsumer", Counted)
     topic = settings.topics.ledger
-    with LedgerFollower(settings, topic, seek_facts=ALWAYS) as follower:
+    with LedgerFollower(settings, topic, seek_events=ALWAYS) as follower:
         acks = [await publisher.publish(topic, key=b"k", value=b"0", partition=0)]
         await follower.read(0, b"k", acks[0].offset, acks[0].offset)
         nowhere = settings.partitions + 5  # which no client finds

@@ -87,7 +87,7 @@ def test_the_card_is_charged_and_refunded_once_and_the_client_secret_is_not_reco
         assert (intent.status, refunded(intent.id)) == ("succeeded", [])
     pipeline.work(30)
     assert (refunded(intent.id), pipeline.end()) == ([500], ["COMPENSATED"])
-    assert intent.client_secret not in repr(pipeline.all_facts())
+    assert intent.client_secret not in repr(pipeline.all_events())
 
 
 @pytest.mark.parametrize(

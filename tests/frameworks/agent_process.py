@@ -1,4 +1,4 @@
-"""Runs one trip on real servers: `python -m tests.frameworks.agent_process FRAMEWORK SCENE`."""
+"""Runs one trip on real servers: `python -m tests.frameworks.agent_process FRAMEWORK SCENARIO`."""
 
 import asyncio
 import sys
@@ -10,10 +10,10 @@ from tests.frameworks.trips import Trip, car, flight, hotel
 
 from amends.integrations import RolledBack
 
-SCENES = {"sold-out": ("Full", "30s"), "killed": ("Fatal", "6s")}
+SCENARIOS = {"sold-out": ("Full", "30s"), "killed": ("Fatal", "6s")}
 
 if __name__ == "__main__":
-    company, lease = SCENES[sys.argv[2]]
+    company, lease = SCENARIOS[sys.argv[2]]
     turns = flight(), hotel(), car(company), "Sorry."
     # A killed call is probed once its own lease has expired too.
     contracts = [*CONTRACTS, {"tools": {"book_car": {"lease": lease}}}]

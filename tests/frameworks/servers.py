@@ -35,8 +35,8 @@ class Deployment:
     environment: dict[str, str]
     kafka: dict[str, object]
 
-    def run_agent(self, framework, scene):
-        command = [sys.executable, "-m", "tests.frameworks.agent_process", framework, scene]
+    def run_agent(self, framework, scenario):
+        command = [sys.executable, "-m", "tests.frameworks.agent_process", framework, scenario]
         return subprocess.run(command, cwd=ROOT, env=self.environment, capture_output=True, text=True, timeout=200)
 
     @contextmanager

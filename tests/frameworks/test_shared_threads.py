@@ -297,12 +297,12 @@ def test_the_repeated_id_of_a_failed_task_is_blamed_on_its_function(driver, back
 if "langchain" in selected_frameworks():
 
     @pytest.mark.kafka
-    @pytest.mark.parametrize(("scene", "code"), [("killed", -signal.SIGKILL), ("cancelled", 0)])
-    def test_another_process_finds_the_task_on_kafka(deployment, monkeypatch, scene, code):
+    @pytest.mark.parametrize(("scenario", "code"), [("killed", -signal.SIGKILL), ("cancelled", 0)])
+    def test_another_process_finds_the_task_on_kafka(deployment, monkeypatch, scenario, code):
         monkeypatch.setenv(VARIABLE, str(deployment.folder))
         world, thread = World(), uuid.uuid4().hex
         world.reset()
-        for each, expected in ((scene, code), ("resent", 0)):
+        for each, expected in ((scenario, code), ("resent", 0)):
             command = [sys.executable, "-m", "tests.frameworks.thread_process", "langchain", thread, each]
             environment = deployment.environment
             agent = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=200)

@@ -27,7 +27,7 @@ from amends.local.servers.kafka import KafkaServer
 from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.commands import Command, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import Fact, Resolution, StepEvent, StepStatus, UndoEvent
+from amends.schemas.facts import LedgerEvent, Resolution, StepEvent, StepStatus, UndoEvent
 from amends.schemas.keys import record_key, undo_key
 from amends.schemas.payload.codec import encode_payload
 from amends.schemas.serialization.codec import decode, encode
@@ -87,20 +87,20 @@ class CompensatorRig:
                 command, cwd=ROOT, env={**os.environ, **variables, **environment}, stdout=output, stderr=output
             )
 
-    # --- the fold's part --------------------------------------------------------------------------------------------
+    # --- the processor's part ---------------------------------------------------------------------------------------
 
     def started(self, workflow: str, tool: str = "files.plain", *, seconds: float = 0, name: str = "") -> int:
         """Put a step's STARTED on the ledger; return its offset."""
         given = {"world": self.world, "name": name or workflow, "seconds": seconds}
-        fact = StepEvent(
+        event = StepEvent(
             workflow, f"step-{workflow}", "a1", 0, StepStatus.STARTED, tool,
             input_payload=encode_payload(given), contract=TOOLS[tool].contract_bytes, workflow_offset=0,
         )  # fmt: skip
-        return self.write(fact)
+        return self.write(event)
 
-    def write(self, fact: Fact) -> int:
-        key = record_key(fact.workflow_id)
-        return self.publisher.publish_sync(self.kafka.topics.ledger, key=key, value=encode(fact)).offset
+    def write(self, event: LedgerEvent) -> int:
+        key = record_key(event.workflow_id)
+        return self.publisher.publish_sync(self.kafka.topics.ledger, key=key, value=encode(event)).offset
 
     def undo(self, workflow: str, tool: str = "files.plain", *, seconds: float = 0, **more: object) -> UndoCommand:
         offset = self.started(workflow, tool, seconds=seconds)
@@ -126,17 +126,17 @@ class CompensatorRig:
         ends = self.reader.ends(topic, range(self.kafka.partitions))
         return [r for batch in self.reader.read(dict.fromkeys(partitions, 0), ends) for r in batch]
 
-    def facts(self, workflow: str) -> list[Fact]:
+    def events(self, workflow: str) -> list[LedgerEvent]:
         found = [decode(r.value) for r in self.records(self.kafka.topics.ledger) if r.key == record_key(workflow)]
-        return [fact for fact in found if isinstance(fact, StepEvent | UndoEvent | Resolution)]
+        return [event for event in found if isinstance(event, StepEvent | UndoEvent | Resolution)]
 
     def undo_statuses(self, workflow: str) -> list[str]:
         """Leave out the STARTED with which a checked undo records its handler's success."""
-        undos = (fact for fact in self.facts(workflow) if isinstance(fact, UndoEvent))
+        undos = (event for event in self.events(workflow) if isinstance(event, UndoEvent))
         return [it.status.value for it in undos if it.status.value != "STARTED" or REPORTED_DONE not in it.attributes]
 
     def decisions(self, workflow: str) -> list[str]:
-        return [fact.decision.value for fact in self.facts(workflow) if isinstance(fact, Resolution)]
+        return [event.decision.value for event in self.events(workflow) if isinstance(event, Resolution)]
 
     async def until(self, look: Callable[[], bool]) -> None:
         give_up_at = asyncio.get_running_loop().time() + DEADLINE_S

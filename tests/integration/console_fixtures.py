@@ -20,7 +20,7 @@ from amends.processors.state_machine.partition import Partition
 from amends.schemas.commands import Incident
 from amends.schemas.contract import CallTerms, Effect
 from amends.schemas.facts import (
-    Fact,
+    LedgerEvent,
     StepEvent,
     StepStatus,
 )
@@ -51,26 +51,26 @@ class ManualProcessor:
         return [record for batch in self.reader.read({tp: start}, ends) for record in batch] if ends[tp] else []
 
     def turn(self, wait_ms: int = 0) -> None:
-        """Fold what is new and write what follows; then let `wait_ms` pass, and fold the Timeouts due by then."""
-        self._fold()
+        """Apply what is new and write what follows; then let `wait_ms` pass, and apply the Timeouts due by then."""
+        self._process()
         if wait_ms:
             self.now_ms += wait_ms
-            for emission in self.partition.timeouts(self.now_ms):
-                self.publisher.publish_sync(emission.topic, key=emission.key, value=emission.value, partition=0)
-            self._fold()
+            for output in self.partition.timeouts(self.now_ms):
+                self.publisher.publish_sync(output.topic, key=output.key, value=output.value, partition=0)
+            self._process()
 
-    def _fold(self) -> None:
-        for record in self.read(self.settings.topics.ledger, self.partition.folded_to + 1):
+    def _process(self) -> None:
+        for record in self.read(self.settings.topics.ledger, self.partition.applied_to + 1):
             self.now_ms = max(self.now_ms, record.appended_at_ms)
             self.partition.apply_record(record)
-        for emission in self.partition.outputs(self.now_ms):
+        for output in self.partition.outputs(self.now_ms):
             self.publisher.publish_sync(
-                emission.topic, key=emission.key, value=emission.value, headers=emission.headers, partition=0
+                output.topic, key=output.key, value=output.value, headers=output.headers, partition=0
             )
 
-    def write(self, *facts: Fact | bytes, key: bytes = b"order-1") -> None:
-        for fact in facts:
-            value = fact if isinstance(fact, bytes) else encode(fact)
+    def write(self, *events: LedgerEvent | bytes, key: bytes = b"order-1") -> None:
+        for event in events:
+            value = event if isinstance(event, bytes) else encode(event)
             self.publisher.publish_sync(self.settings.topics.ledger, key=key, value=value)
         self.turn()
 

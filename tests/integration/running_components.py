@@ -22,26 +22,26 @@ from amends.processors.model.messages import OutputRecord
 from amends.processors.settings import ProcessorSettings
 from amends.processors.state_machine.partition import Partition
 from amends.processors.state_machine.replay_pass import ReplayPass
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.serialization.codec import decode
 
 MODULE = "tests.integration.undo_tools"
 
 
 def phases(settings: KafkaSettings) -> dict[str, Phase]:
-    """Return where every workflow stands, as its last echo says."""
+    """Return where every workflow stands, as its last status record says."""
     topic = settings.topics.workflows
     with PartitionReader(settings) as reader:
         ends = reader.ends(topic, range(settings.partitions))
         found = [decode(r.value) for batch in reader.read(dict.fromkeys(ends, HEAD), ends) for r in batch if r.value]
-    return {echo.workflow_id: echo.phase for echo in found if isinstance(echo, WorkflowEcho)}
+    return {status.workflow_id: status.phase for status in found if isinstance(status, StatusRecord)}
 
 
 class Watched(Partition):
     """Counts how often the state machine requested a replay."""
 
-    def __init__(self, partition: int, terms: PartitionConfig) -> None:
-        super().__init__(partition, terms)
+    def __init__(self, partition: int, config: PartitionConfig) -> None:
+        super().__init__(partition, config)
         self.passes = 0
         self.ids: frozenset[str] = frozenset()
 
@@ -50,8 +50,8 @@ class Watched(Partition):
         self.ids = frozenset(self.workflow_ids())
         return made
 
-    def refolding(self) -> ReplayPass | None:
-        found = super().refolding()
+    def next_replay(self) -> ReplayPass | None:
+        found = super().next_replay()
         self.passes += found is not None
         return found
 
@@ -59,23 +59,23 @@ class Watched(Partition):
 @contextlib.contextmanager
 def two_processors(settings: KafkaSettings) -> Iterator[list[Watched]]:
     """They forget what has been closed for four seconds; it takes twice that until an agent is missed."""
-    folds: list[Watched] = []
+    state_machines: list[Watched] = []
 
-    def fold(partition: int) -> Watched:
-        folds.append(Watched(partition, terms))
-        return folds[-1]
+    def build_state_machine(partition: int) -> Watched:
+        state_machines.append(Watched(partition, config))
+        return state_machines[-1]
 
-    terms = PartitionConfig(
+    config = PartitionConfig(
         settings.topics, frozenset(settings.lanes), grace_ms=4_000, status_shards=settings.wanted_shards
     )
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
-    engines = [TransactionalEngine(settings, processor, fold) for _ in range(2)]
+    engines = [TransactionalEngine(settings, processor, build_state_machine) for _ in range(2)]
     threads = [threading.Thread(target=engine.run) for engine in engines]
     for thread in threads:
         thread.start()
     try:
         eventually(lambda: all(len(engine.progress.partitions) == 1 for engine in engines))
-        yield folds
+        yield state_machines
     finally:
         for engine in engines:
             engine.stop()

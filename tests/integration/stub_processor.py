@@ -10,8 +10,8 @@ from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.attributes.workflows import RULES
-from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import Fact, StepEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import Phase, StatusRecord
+from amends.schemas.facts import LedgerEvent, StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import record_key
 from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.versions import CURRENT_RULES, RULES_HEADER
@@ -22,10 +22,10 @@ class Answerer:
     """Replies with status records, and keeps every event that it has read in `facts`."""
 
     def __init__(self, settings: KafkaSettings) -> None:
-        self.facts: list[tuple[int, Fact]] = []
+        self.events: list[tuple[int, LedgerEvent]] = []
         self._settings = settings
         self._state: dict[str, tuple[int, int, Phase]] = {}
-        self._folded: dict[str, int] = {}
+        self._applied: dict[str, int] = {}
         self._publisher = Publisher(settings)
         self._ready = threading.Event()
         self._stop = threading.Event()
@@ -47,14 +47,14 @@ class Answerer:
         """Turn a workflow, as its lost heartbeat would."""
         offset, epoch, _ = self._state[workflow_id]
         self._state[workflow_id] = (offset, epoch + 1, Phase.TURNED)
-        self._echo(workflow_id, self._folded[workflow_id])
+        self._publish_status(workflow_id, self._applied[workflow_id])
 
     def statuses(self, workflow_id: str) -> list[str]:
         """Return what was read of one workflow, in words."""
         return [
-            f"{fact.tool_name if isinstance(fact, StepEvent) else 'workflow'} {fact.status}"
-            for _, fact in list(self.facts)
-            if fact.workflow_id == workflow_id and isinstance(fact, StepEvent | WorkflowEvent)
+            f"{event.tool_name if isinstance(event, StepEvent) else 'workflow'} {event.status}"
+            for _, event in list(self.events)
+            if event.workflow_id == workflow_id and isinstance(event, StepEvent | WorkflowEvent)
         ]
 
     def _run(self) -> None:
@@ -64,11 +64,11 @@ class Answerer:
             self._ready.set()
             while not self._stop.is_set():
                 for record in consumer.poll_batch(50).records:
-                    self._fold(record)
+                    self._process(record)
 
-    def _fold(self, record: Record) -> None:
-        fact = decode(record.value)
-        if lookup := parse_lookup(fact):  # it remembers no ends
+    def _process(self, record: Record) -> None:
+        event = decode(record.value)
+        if lookup := parse_lookup(event):  # it remembers no ends
             self._publisher.send(
                 self._settings.topics.status,
                 key=lookup.answer_key,
@@ -78,23 +78,23 @@ class Answerer:
                 on_done=lambda _: None,
             )
             return
-        assert isinstance(fact, StepEvent | WorkflowEvent)
-        self.facts.append((record.offset, fact))
-        self._folded[fact.workflow_id] = record.offset
-        offset, epoch, phase = self._state.get(fact.workflow_id, (record.offset, 0, Phase.RUNNING))
-        if isinstance(fact, StepEvent) or fact.status is WorkflowStatus.HEARTBEAT:
+        assert isinstance(event, StepEvent | WorkflowEvent)
+        self.events.append((record.offset, event))
+        self._applied[event.workflow_id] = record.offset
+        offset, epoch, phase = self._state.get(event.workflow_id, (record.offset, 0, Phase.RUNNING))
+        if isinstance(event, StepEvent) or event.status is WorkflowStatus.HEARTBEAT:
             return
-        if fact.status is WorkflowStatus.SUCCEEDED and phase is Phase.RUNNING:
+        if event.status is WorkflowStatus.SUCCEEDED and phase is Phase.RUNNING:
             phase = Phase.SUCCEEDED
-        if fact.status is WorkflowStatus.FAILED and phase is Phase.RUNNING:
+        if event.status is WorkflowStatus.FAILED and phase is Phase.RUNNING:
             phase, epoch = Phase.TURNED, epoch + 1
-        self._state[fact.workflow_id] = (offset, epoch, phase)
-        self._echo(fact.workflow_id, record.offset)
+        self._state[event.workflow_id] = (offset, epoch, phase)
+        self._publish_status(event.workflow_id, record.offset)
 
-    def _echo(self, workflow_id: str, folded_to: int) -> None:
+    def _publish_status(self, workflow_id: str, folded_to: int) -> None:
         offset, epoch, phase = self._state[workflow_id]
         rules = {RULES: str(CURRENT_RULES)}
-        echo = WorkflowEcho(workflow_id, offset, epoch, phase, folded_to, answers_offset=folded_to, attributes=rules)
+        status = StatusRecord(workflow_id, offset, epoch, phase, folded_to, answers_offset=folded_to, attributes=rules)
         self._publisher.send(
-            self._settings.topics.workflows, key=record_key(workflow_id), value=encode(echo), on_done=lambda _: None
+            self._settings.topics.workflows, key=record_key(workflow_id), value=encode(status), on_done=lambda _: None
         )

@@ -20,7 +20,7 @@ from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record
 from amends.local.servers.kafka import KafkaServer
 from amends.local.supervision.components import environment
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import decode, encode
 
@@ -69,8 +69,8 @@ def read(kafka: KafkaSettings, topic: str) -> list[Record]:
 
 
 def running(kafka: KafkaSettings) -> set[str]:
-    echoes = [decode(record.value) for record in read(kafka, kafka.topics.workflows)]
-    return {e.workflow_id for e in echoes if isinstance(e, WorkflowEcho) and e.phase is Phase.RUNNING}
+    statuses = [decode(record.value) for record in read(kafka, kafka.topics.workflows)]
+    return {e.workflow_id for e in statuses if isinstance(e, StatusRecord) and e.phase is Phase.RUNNING}
 
 
 @pytest.mark.failure_case("C37")

@@ -53,7 +53,7 @@ async def _undone(
     workflow = f"w-{uuid.uuid4().hex[:8]}"
     given = {"path": str(file), "text": "ours"}
     image = encode_payload(captured)
-    facts = [
+    events = [
         StepEvent(
             workflow, "s1", "a1", 0, StepStatus.STARTED, tool, workflow_offset=0, captured=image,
             input_payload=encode_payload(given), contract=TOOLS[tool].contract_bytes,
@@ -61,8 +61,8 @@ async def _undone(
     ]  # fmt: skip
     if written is not None:
         after = encode_payload(written)
-        facts.append(StepEvent(workflow, "s1", "a1", 0, StepStatus.SUCCEEDED, tool, workflow_offset=0, written=after))
-    offsets = [rig.write(fact) for fact in facts]
+        events.append(StepEvent(workflow, "s1", "a1", 0, StepStatus.SUCCEEDED, tool, workflow_offset=0, written=after))
+    offsets = [rig.write(event) for event in events]
     put_back(str(file), now)
     resolved = TOOLS[tool].resolve(given, captured=captured)
     entry = UndoEntry(
@@ -71,7 +71,7 @@ async def _undone(
     )  # fmt: skip
     rig.command(UndoCommand(workflow, 0, 1, LANE, offsets[-1], (entry,)))
     await rig.until(lambda: len(rig.undo_statuses(workflow)) == 2)
-    outcome = rig.facts(workflow)[-1]
+    outcome = rig.events(workflow)[-1]
     assert isinstance(outcome, UndoEvent)
     return outcome
 

@@ -67,10 +67,10 @@ async def test_a_callback_resolves_the_undos_arguments_from_the_intent_on_the_le
     token = write_token(dataclasses.replace(CALL, started_offset=offset), TOKEN_SECRET)
     door = CallbackDoor(ledger, SETTINGS, now_ms=lambda: NOW_MS)
     assert await Post(callback_body(outcome="present", output={"id": "ch_1"}), token=token).to(door) == 204
-    ((_, fact),) = ledger.history("w", offset + 1, offset + 1)
-    assert isinstance(fact, Resolution)
-    assert (fact.decision, fact.attempts, fact.by) == (Decision.PRESENT, ("p1",), "callback msg_1")
-    assert json.loads(fact.undo_arguments or b"") == {"charge": "ch_1", "customer": "cus_1"}
+    ((_, event),) = ledger.history("w", offset + 1, offset + 1)
+    assert isinstance(event, Resolution)
+    assert (event.decision, event.attempts, event.by) == (Decision.PRESENT, ("p1",), "callback msg_1")
+    assert json.loads(event.undo_arguments or b"") == {"charge": "ch_1", "customer": "cus_1"}
 
 
 def test_settle_callback_works_like_a_webhook(
@@ -81,6 +81,6 @@ def test_settle_callback_works_like_a_webhook(
     monkeypatch.setenv("AMENDS_CALLBACKS__TOKEN_SECRETS", TOKEN_SECRET)
     offset = started(ledger)
     settle_callback(write_token(UNDO, TOKEN_SECRET), Undone("in the export of 3 May"))
-    ((_, fact),) = ledger.history("w", offset + 1, offset + 1)
-    assert isinstance(fact, UndoEvent)
-    assert (fact.status, fact.owner, fact.verified) == (UndoStatus.UNDONE, "delivery", True)
+    ((_, event),) = ledger.history("w", offset + 1, offset + 1)
+    assert isinstance(event, UndoEvent)
+    assert (event.status, event.owner, event.verified) == (UndoStatus.UNDONE, "delivery", True)

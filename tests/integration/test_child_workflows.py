@@ -59,7 +59,7 @@ def ids_on(partition: int, names: str) -> list[str]:
 
 
 def tick_of(workflow_id: str, runtime: Runtime) -> bool:
-    """Write facts of a workflow of its own: on a partition time passes by what is appended."""
+    """Write events of a workflow of its own: on a partition time passes by what is appended."""
     with workflow(workflow_id, runtime=runtime):
         return True
 
@@ -71,7 +71,7 @@ def test_a_killed_parent_has_its_finished_and_evicted_child_undone_in_order_acro
 ) -> None:
     world, log = str(tmp_path / "world"), tmp_path / "log"
     (parent,), (child, other) = ids_on(0, "order"), ids_on(1, "shipping newsletter")
-    with two_processors(settings) as folds, compensator(settings, redis_url, log):
+    with two_processors(settings) as state_machines, compensator(settings, redis_url, log):
         agent = subprocess.run(
             [sys.executable, "-c", AGENT, world, parent, child, other],
             cwd=ROOT,
@@ -84,14 +84,19 @@ def test_a_killed_parent_has_its_finished_and_evicted_child_undone_in_order_acro
         with contextlib.closing(kafka_runtime(settings)) as runtime:
             ticks = (f"tick-{n}" for n in itertools.count())
             passing = (tick for tick in ticks if partition_for(tick.encode(), 2) == 1)
-            eventually(lambda: tick_of(next(passing), runtime) and not any(child in fold.ids for fold in folds))
+            eventually(
+                lambda: (
+                    tick_of(next(passing), runtime)
+                    and not any(child in state_machine.ids for state_machine in state_machines)
+                )
+            )
         eventually(lambda: phases(settings).get(parent) is Phase.COMPENSATED)
     assert lines_of(world) == [
         *(f"do {name}" for name in ("book", "ship", "elsewhere", "pay")),
         *(f"{what} {name}" for name in ("pay", "ship", "book") for what in ("begin", "undo")),
     ], log.read_text()
     assert phases(settings)[child] is Phase.COMPENSATED
-    assert sum(fold.passes for fold in folds) > 0, "the child was still held"
+    assert sum(state_machine.passes for state_machine in state_machines) > 0, "the child was still held"
 
 
 def test_the_ledger_is_found_by_append_time(settings: KafkaSettings) -> None:

@@ -16,7 +16,7 @@ from amends.kafka.admin.topics import create_topics
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.settings import KafkaSettings
 from amends.local.servers.kafka import KafkaServer
-from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.contract import Effect
 from amends.schemas.facts import StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import Record, encode
@@ -38,7 +38,7 @@ def settings(kafka: KafkaServer) -> KafkaSettings:
 
 @pytest.fixture(scope="module")
 def ledger(settings: KafkaSettings) -> KafkaSettings:
-    """One workflow that was turned and is half undone, one that succeeded, an incident, dead letters."""
+    """One workflow that was rolled back and is half undone, one that succeeded, an incident, dead letters."""
     create_topics(settings)
     topics, publisher = settings.topics, Publisher(settings)
 
@@ -69,9 +69,9 @@ def ledger(settings: KafkaSettings) -> KafkaSettings:
     write(topics.ledger, "order-1", undone)
     write(topics.ledger, "order-1", b"junk")
     write(
-        topics.workflows, "order-1", WorkflowEcho("order-1", begin, 1, Phase.TURNED, 9, "half undone", 1, "shop", 2_000)
+        topics.workflows, "order-1", StatusRecord("order-1", begin, 1, Phase.TURNED, 9, "half undone", 1, "shop", 2_000)
     )
-    write(topics.workflows, "order-2", WorkflowEcho("order-2", 0, 0, Phase.SUCCEEDED, 5, "", 0, "shop", 1_000))
+    write(topics.workflows, "order-2", StatusRecord("order-2", 0, 0, Phase.SUCCEEDED, 5, "", 0, "shop", 1_000))
     incident = Incident(
         INCIDENT, "dead", IncidentState.OPEN, 3, "refund given up", "The refund\nfailed 5 times.", "order-1", begin
     )

@@ -41,8 +41,8 @@ def failed_undo(processor: ManualProcessor) -> Incident:
 
 
 def rulings(processor: ManualProcessor) -> list[Resolution]:
-    facts = [decode(r.value) for r in processor.read(processor.settings.topics.ledger) if r.value != b"junk"]
-    return [fact for fact in facts if isinstance(fact, Resolution)]
+    events = [decode(r.value) for r in processor.read(processor.settings.topics.ledger) if r.value != b"junk"]
+    return [event for event in events if isinstance(event, Resolution)]
 
 
 def test_a_decision_is_confirmed_written_once_and_applied_by_the_processor(
@@ -92,7 +92,7 @@ def test_retry_sends_the_undo_command_again(processor: ManualProcessor, amends: 
         "incidents", "resolve", incident.incident_id, "--decision", "retry", "--reason", "it is back", "--yes", "--json"
     )
     assert code == OK, err
-    assert json.loads(out)["written"] == [{"partition": 0, "offset": processor.partition.folded_to + 1}]
+    assert json.loads(out)["written"] == [{"partition": 0, "offset": processor.partition.applied_to + 1}]
     processor.turn()
     commands = [decode(record.value) for record in processor.read(processor.settings.topics.undo("default"))]
     assert [c.entries[0].generation for c in commands if isinstance(c, UndoCommand)] == [1]
@@ -149,7 +149,7 @@ def test_evidence_names_the_attempts_that_are_in_the_ledger(processor: ManualPro
     code, _, err = amends(*resolve, "--decision", "undo-anyway")
     assert (code, "present, mark-absent" in err) == (USAGE, True)
     assert amends(*resolve, "--decision", "mark-absent")[0] == OK
-    assert [fact.attempts for fact in rulings(processor)] == [("p1", "p2")]
+    assert [event.attempts for event in rulings(processor)] == [("p1", "p2")]
     processor.turn()
     assert processor.incident().state is IncidentState.CLOSED
 
@@ -160,7 +160,7 @@ def test_an_unreadable_record_is_resolved_by_its_offset(processor: ManualProcess
     assert incident.kind == "unreadable"
     resolve = ("incidents", "resolve", incident.incident_id, "--reason", "a test of ours", "--yes")
     assert amends(*resolve, "--decision", "mark-absent")[0] == OK
-    assert [fact.unread_offset for fact in rulings(processor)] == [1]
+    assert [event.unread_offset for event in rulings(processor)] == [1]
     processor.turn()
     assert processor.incident().state is IncidentState.CLOSED
 

@@ -81,8 +81,8 @@ def test_an_evicted_workflow_is_undone_by_its_id(processor: ManualProcessor, ame
     succeeded(processor)
     processor.now_ms += 2 * 3_600_000
     processor.write(WorkflowEvent("order-1", 0, WorkflowStatus.HEARTBEAT, workflow_offset=0))
-    for emission in processor.partition.outputs(processor.now_ms):
-        processor.publisher.publish_sync(emission.topic, key=emission.key, value=emission.value, partition=0)
+    for output in processor.partition.outputs(processor.now_ms):
+        processor.publisher.publish_sync(output.topic, key=output.key, value=output.value, partition=0)
     code, out, _ = amends("workflows", "undo", "order-1", *WHY, "--dry-run", "--json")
     assert code == OK
     assert [r["workflow_offset"] for r in json.loads(out)["requests"]] == [0]
@@ -109,10 +109,10 @@ def test_contain_requests_every_rollback_although_no_processor_runs(processor, a
             replace(call(StepStatus.SUCCEEDED), workflow_id=name, external_resource_ids={"customer": "c-1"}),
             WorkflowEvent(name, 0, WorkflowStatus.SUCCEEDED),
         )
-        offset = processor.partition.folded_to + 1
+        offset = processor.partition.applied_to + 1
         later = (replace(each, workflow_offset=offset) for each in events[1:])
         processor.write(events[0], *later, key=name.encode())
-    before, progress = processor.partition.folded_to + 1, ActionService.progress
+    before, progress = processor.partition.applied_to + 1, ActionService.progress
 
     def disturb(self, bulk_id):
         if cause == "a fault":

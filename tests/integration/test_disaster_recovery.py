@@ -92,7 +92,7 @@ def mirror(source: Source) -> KafkaSettings:
 def test_both_engines_refuse_a_mirror_even_for_a_rebuild(mirror: KafkaSettings) -> None:
     faust = FaustRecovery(mirror, "group", state_machine_factory(mirror, ProcessorSettings()), lambda _: True)
     with pytest.raises(LedgerReplacedError, match=r"'open' started at offset .* such as MirrorMaker"):
-        build_engine(mirror, refold=True).run()
+        build_engine(mirror, rebuild=True).run()
     with pytest.raises(LedgerReplacedError, match=REFUSAL):
         faust.take([0], [0])
     assert not read_records(mirror, "workflows")
@@ -170,7 +170,7 @@ def test_state_and_commands_are_not_applied_to_a_ledger_that_was_created_again(
         build_engine(target).run()
     with pytest.raises(LedgerReplaced, match=r"according to the topic \S+workflows"):
         require_known_offsets(target)
-    require_known_ledger(target, TRANSACTIONS, [0], refold=[0])
+    require_known_ledger(target, TRANSACTIONS, [0], rebuild=[0])
     with compensator(target, redis_url, tmp_path / "log"):
         dead_letters = target.model_copy(update={"topic_prefix": f"dlq.{target.topic_prefix}"})
         eventually(lambda: read_records(dead_letters, "undo.files"), 60)
@@ -191,9 +191,9 @@ def test_a_copy_with_equal_offsets_finishes_the_open_work(
     source: Source, redis_url: str, tmp_path: Path, amends: Amends, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     target = source.copy(source.ledger, CHANGELOG, "workflows", "undo.files")
-    require_known_ledger(target, TRANSACTIONS, [0], refold=[])
+    require_known_ledger(target, TRANSACTIONS, [0], rebuild=[])
     point_commands_at(target, monkeypatch)
-    with compensator(target, redis_url, tmp_path / "log"), running_processor(target, refold=True):
+    with compensator(target, redis_url, tmp_path / "log"), running_processor(target, rebuild=True):
         assert amends("workflows", "undo", "open", "--reason", "test", "--yes")[0] == 0
         eventually(lambda: "undo open" in lines_of(source.world), 60)
     assert [line for line in lines_of(source.world) if line.startswith("undo")] == ["undo refunded", "undo open"]
@@ -220,9 +220,9 @@ def test_added_partitions_are_refused_even_with_a_matching_setting(
         plain(str(tmp_path / "world"), "open")
     assert len(read_records(after, "ledger")) == written, "a processor that is still running would confirm a new run"
 
-    for refold in ([], [3]):  # a processor that owns only a new partition would take a resumed workflow for a new one
+    for rebuild in ([], [3]):  # a processor that owns only a new partition would take a resumed workflow for a new one
         with pytest.raises(LedgerReplacedError, match="partitions were added"):
-            require_known_ledger(after, TRANSACTIONS, [3], refold)
+            require_known_ledger(after, TRANSACTIONS, [3], rebuild)
     point_commands_at(after, monkeypatch)
     code, _, errors = amends("workflows", "undo", "open", "--reason", "test", "--yes")
     assert (code, "#after-partitions-were-added" in errors) == (1, True), errors
@@ -241,7 +241,7 @@ def test_retention_and_imported_records_raise_no_alarm(source: Source) -> None:
         for deleted in admin.delete_records([TopicPartition(target.topics.ledger, 0, oldest)]).values():
             deleted.result(30)
         require_known_offsets(target)
-        require_known_ledger(target, TRANSACTIONS, [0], refold=[])
+        require_known_ledger(target, TRANSACTIONS, [0], rebuild=[])
 
 
 def create_ledger_again(settings: KafkaSettings, records: list[Record]) -> None:

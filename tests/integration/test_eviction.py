@@ -29,7 +29,7 @@ from amends.processors.store import changelog as records
 from amends.producers import Succeeded, look_up, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.commands import Phase, UndoCommand
-from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import LedgerEvent, Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import decode, encode
 from amends.tools.errors import LedgerUnavailable
 
@@ -66,15 +66,15 @@ def kept(settings: KafkaSettings) -> dict[bytes, bytes | None]:
 def test_an_evicted_success_is_still_undone_on_an_operators_request(
     settings: KafkaSettings, publisher: Publisher
 ) -> None:
-    terms = PartitionConfig(settings.topics, frozenset(settings.lanes), grace_ms=0)
+    config = PartitionConfig(settings.topics, frozenset(settings.lanes), grace_ms=0)
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
-    engine = TransactionalEngine(settings, processor, lambda partition: Partition(partition, terms))
+    engine = TransactionalEngine(settings, processor, lambda partition: Partition(partition, config))
     thread = threading.Thread(target=engine.run)
     thread.start()
 
-    def write(fact: Fact) -> int:
-        key = fact.workflow_id.encode()
-        return publisher.publish_sync(settings.topics.ledger, key=key, value=encode(fact)).offset
+    def write(event: LedgerEvent) -> int:
+        key = event.workflow_id.encode()
+        return publisher.publish_sync(settings.topics.ledger, key=key, value=encode(event)).offset
 
     def commands() -> list[UndoCommand]:
         found = [decode(value) for _, value in values(settings, settings.topics.undo("default"))]
@@ -119,27 +119,27 @@ def test_an_evicted_success_is_still_undone_on_an_operators_request(
         thread.join()
 
 
-@pytest.mark.parametrize("carried_to", [-1, 1])
-def test_a_refold_that_would_lose_an_open_workflow_is_refused(
-    settings: KafkaSettings, publisher: Publisher, carried_to: int
+@pytest.mark.parametrize("snapshot_to", [-1, 1])
+def test_a_rebuild_that_would_lose_an_open_workflow_is_refused(
+    settings: KafkaSettings, publisher: Publisher, snapshot_to: int
 ) -> None:
     for _ in range(3):
         publisher.publish_sync(settings.topics.ledger, key=b"w", value=b"-")
-    header = Header("w", 0, phase=Phase.RUNNING, replay=ReplayHints(snapshot_to=carried_to))
+    header = Header("w", 0, phase=Phase.RUNNING, replay=ReplayHints(snapshot_to=snapshot_to))
     changelog = settings.topics.changelog()
     publisher.publish_sync(changelog, key=records.header_key(b"w", 0), value=records.encode_header(header))
     closed = records.encode_header(Header("closed", 0, phase=Phase.SUCCEEDED))
     publisher.publish_sync(changelog, key=records.header_key(b"closed", 0), value=closed)
     publisher.publish_sync(changelog, key=records.header_key(b"unreadable", 0), value=b"[nonsense")
-    check_start(settings, refold=True)  # the ledger holds its beginning
+    check_start(settings, rebuild=True)  # the ledger holds its beginning
     client = AdminClient({"bootstrap.servers": settings.bootstrap_servers})
     for future in client.delete_records([ClientPartition(settings.topics.ledger, 0, 2)]).values():
         future.result(30)
-    if carried_to < 0:
+    if snapshot_to < 0:
         with pytest.raises(RefoldLosesError, match=r"1 open workflow\(s\) .*: w\. .*--accept-loss"):
-            check_start(settings, refold=True)
-    check_start(settings, refold=carried_to >= 0)
-    check_start(settings, refold=True, accept_loss=True)
+            check_start(settings, rebuild=True)
+    check_start(settings, rebuild=snapshot_to >= 0)
+    check_start(settings, rebuild=True, accept_loss=True)
 
 
 def test_a_workflow_whose_start_has_expired_cannot_be_resumed(settings: KafkaSettings, publisher: Publisher) -> None:
@@ -183,11 +183,11 @@ def test_a_rolled_back_workflow_is_looked_up_after_its_eviction_and_compaction(
 
 def test_a_resumed_parent_finds_its_evicted_child(settings: KafkaSettings, publisher: Publisher) -> None:
     grace_ms = 3_000  # a child begins within half of it
-    terms = PartitionConfig(
+    config = PartitionConfig(
         settings.topics, frozenset(settings.lanes), grace_ms=grace_ms, status_shards=settings.wanted_shards
     )
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
-    engine = TransactionalEngine(settings, processor, lambda partition: Partition(partition, terms))
+    engine = TransactionalEngine(settings, processor, lambda partition: Partition(partition, config))
     thread, runtime = threading.Thread(target=engine.run), kafka_runtime(settings)
     thread.start()
     WORLD.clear()

@@ -40,7 +40,7 @@ from amends.processors.store.commit_markers import (
     VersionStamp,
     read_stamp,
 )
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.topics import FAUST, TRANSACTIONS
@@ -90,11 +90,11 @@ def refused(kafka: KafkaSettings, command: list[str], engine: str = FAUST, **mor
     return done.returncode, done.stderr
 
 
-def echoes(kafka: KafkaSettings) -> list[Phase]:
+def published_phases(kafka: KafkaSettings) -> list[Phase]:
     with PartitionReader(kafka) as reader:
         ends = reader.ends(kafka.topics.workflows, range(kafka.partitions))
         found = [decode(r.value) for records in reader.read(dict.fromkeys(ends, HEAD), ends) for r in records]
-    return [echo.phase for echo in found if isinstance(echo, WorkflowEcho)]
+    return [status.phase for status in found if isinstance(status, StatusRecord)]
 
 
 def changelog(kafka: KafkaSettings) -> list[tuple[int, bytes, StateVersion]]:
@@ -109,7 +109,7 @@ def changelog(kafka: KafkaSettings) -> list[tuple[int, bytes, StateVersion]]:
 
 @contextlib.contextmanager
 def at_work(command: list[str], kafka: KafkaSettings, folder: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """Have a worker that has folded a fact; it is told to end at the end of the block, and must."""
+    """Have a worker that has applied an event; it is told to end at the end of the block, and must."""
     log = folder / "log"
     with log.open("wb") as out:
         process = subprocess.Popen(command, env=environment(kafka), stdout=out, stderr=out, cwd=folder)
@@ -117,7 +117,7 @@ def at_work(command: list[str], kafka: KafkaSettings, folder: Path) -> Iterator[
         with Publisher(kafka) as publisher:
             event = WorkflowEvent(workflow_id="order-1", status=WorkflowStatus.STARTED, epoch=0)
             publisher.publish_sync(kafka.topics.ledger, key=b"order-1", value=encode(event))
-        until(lambda: echoes(kafka) == [Phase.RUNNING], log.read_text)
+        until(lambda: published_phases(kafka) == [Phase.RUNNING], log.read_text)
         yield process
         process.send_signal(signal.SIGTERM)
         assert process.wait(60) == 0, log.read_text()
@@ -190,7 +190,7 @@ def test_a_worker_whose_broker_is_gone_ends_on_sigterm_within_seconds_and_says_s
         with Publisher(settings) as publisher:
             event = WorkflowEvent(workflow_id="order-1", status=WorkflowStatus.STARTED, epoch=0)
             publisher.publish_sync(settings.topics.ledger, key=b"order-1", value=encode(event))
-        until(lambda: echoes(settings) == [Phase.RUNNING], log.read_text)
+        until(lambda: published_phases(settings) == [Phase.RUNNING], log.read_text)
         own_kafka.kill()
         process.send_signal(signal.SIGTERM)
         assert process.wait(STOP_S + 10) in (0, EXIT_LATE)
@@ -206,7 +206,7 @@ def test_a_missing_changelog_is_an_error_that_says_how_to_create_it(kafka: Kafka
     )
     create_topics(settings)
     with pytest.raises(TopicsRefusedError, match="amends topics create --engine faust"):
-        check_start(settings, refold=False, engine=FAUST)
+        check_start(settings, rebuild=False, engine=FAUST)
 
 
 @pytest.mark.parametrize("command", [AMENDS, repeated(WORKER)], ids=["amends processor", "faust worker"])
@@ -226,13 +226,13 @@ def test_a_second_engine_on_one_application_id_is_rejected_at_its_start_or_else_
     world.engine, group = first, world.kafka.topic_prefix
     ledger = ExpectedState(world)
     world.start("a")
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     create_topics(world.kafka, second)
     with pytest.raises(TwoEnginesError, match=rf"group {group} has 1 member\(s\) of another engine") as refusal:
-        check_start(world.kafka, refold=False, engine=second, application_id=group)
+        check_start(world.kafka, rebuild=False, engine=second, application_id=group)
     assert refusal.value.exit_code == 78
     assert "AMENDS_PROCESSOR__ENGINE" in str(refusal.value)
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     assert world.state() == ledger.expected
 
     # Two that start at the same time both pass that check. The contract's process skips it.
@@ -255,7 +255,7 @@ def test_a_worker_that_wakes_in_a_group_of_the_other_engine_exits_with_a_non_ret
     create_topics(world.kafka, TRANSACTIONS)
     world.engine = TRANSACTIONS
     until(lambda: not describe_group(world.kafka, world.kafka.topic_prefix).members, lambda: "a's session does not end")
-    world.start("b", refold=True)
+    world.start("b", rebuild=True)
     world.await_session("a")
     world.wake("a")
     words = world.why_it_ended("a")
@@ -263,49 +263,49 @@ def test_a_worker_that_wakes_in_a_group_of_the_other_engine_exits_with_a_non_ret
     assert world.exit_code("a") == TwoEnginesError.exit_code
 
 
-def test_the_engine_is_changed_by_a_refold_there_and_back(world: KafkaWorld) -> None:
+def test_the_engine_is_changed_by_a_rebuild_there_and_back(world: KafkaWorld) -> None:
     ledger = ExpectedState(world)
     world.start("a")
-    world.await_folded(ledger.write(40))
+    world.await_applied(ledger.write(40))
     world.stop("a")
     kafka, group = world.kafka, world.kafka.topic_prefix
     with pytest.raises(OtherEngineError, match=r"belongs to the faust engine .*--refold"):
-        check_start(kafka, refold=False, engine=TRANSACTIONS, application_id=group)
-    check_start(kafka, refold=True, engine=TRANSACTIONS, application_id=group)
+        check_start(kafka, rebuild=False, engine=TRANSACTIONS, application_id=group)
+    check_start(kafka, rebuild=True, engine=TRANSACTIONS, application_id=group)
     world.engine = TRANSACTIONS
-    world.start("b", refold=True)
-    world.await_folded(ledger.write(8))
+    world.start("b", rebuild=True)
+    world.await_applied(ledger.write(8))
     assert world.state() == ledger.expected
     world.stop("b")
     with pytest.raises(OtherEngineError, match="was abandoned"):
-        check_start(kafka, refold=False, engine=FAUST, application_id=group)
-    check_start(kafka, refold=True, engine=FAUST, application_id=group)
+        check_start(kafka, rebuild=False, engine=FAUST, application_id=group)
+    check_start(kafka, rebuild=True, engine=FAUST, application_id=group)
     world.engine = FAUST
-    world.start("c", refold=True)
-    world.await_folded(ledger.write(8))
+    world.start("c", rebuild=True)
+    world.await_applied(ledger.write(8))
     assert world.state() == ledger.expected
     world.stop("c")
-    check_start(kafka, refold=False, engine=FAUST, application_id=group)
+    check_start(kafka, rebuild=False, engine=FAUST, application_id=group)
 
 
 @pytest.mark.exhaustive
-def test_a_refold_starts_before_the_groups_offset_and_drops_state_that_is_not_in_the_ledger(
+def test_a_rebuild_starts_before_the_groups_offset_and_drops_state_that_is_not_in_the_ledger(
     world: KafkaWorld,
 ) -> None:
-    """No fact comes to say that the group stands too far on; and more than one batch is to be read again."""
+    """No event comes to say that the group stands too far on; and more than one batch is to be read again."""
     ledger = ExpectedState(world)
     written = ledger.write(2_400)
     world.start("a")
-    world.await_folded(written)
+    world.await_applied(written)
     world.stop("a")
     known = world.state()
     topic, mark = world.kafka.topics.changelog(FAUST), VersionStamp(StateVersion(0, 10_000), 1)
     for key, value in ((b"never-started", b'{"count": 7}'), (COMMIT_MARKER_KEY, b"")):
         world.publisher.publish_sync(topic, key=key, value=value, partition=0, headers=mark.headers())
     assert b"never-started" in world.state()
-    world.start("b", refold=True)
+    world.start("b", rebuild=True)
     until(lambda: world.state() == known, lambda: str(world.state()))
-    world.await_folded(ledger.write(8))
+    world.await_applied(ledger.write(8))
     assert world.state() == ledger.expected
 
 
@@ -320,20 +320,20 @@ def test_an_engine_change_that_died_in_its_first_checkpoint_counts_only_after_th
             publisher.publish_sync(topic, key=key, value=value, partition=1, headers=mark.headers())
 
         write(COMMIT_MARKER_KEY, b"", old)
-        check_start(settings, refold=False, engine=FAUST)
+        check_start(settings, rebuild=False, engine=FAUST)
         publisher.publish_sync(topic, key=ABANDONED_KEY, value=TRANSACTIONS.encode(), partition=1)
         for key in (ABANDONED_KEY, *dropped):
             write(key, None, new)
         with pytest.raises(OtherEngineError, match="was abandoned"):
-            check_start(settings, refold=False, engine=FAUST)
+            check_start(settings, rebuild=False, engine=FAUST)
         write(COMMIT_MARKER_KEY, b"", new)
-        check_start(settings, refold=False, engine=FAUST)
+        check_start(settings, rebuild=False, engine=FAUST)
 
 
 def test_late_writes_of_a_replaced_process_are_ignored_and_overwritten(world: KafkaWorld) -> None:
     ledger = ExpectedState(world)
     world.start("a")
-    world.await_folded(ledger.write(40))
+    world.await_applied(ledger.write(40))
     world.stop("a")
     topic, late = world.kafka.topics.changelog(FAUST), VersionStamp(StateVersion(0, 1), 7)
     beaten = {(partition, key) for partition, key, _ in changelog(world.kafka)}
@@ -346,7 +346,7 @@ def test_late_writes_of_a_replaced_process_are_ignored_and_overwritten(world: Ka
         return set({(partition, key): rank for partition, key, rank in changelog(world.kafka)}.values())
 
     until(lambda: late.version not in last(), lambda: str(last()))
-    world.await_folded(ledger.write(8))
+    world.await_applied(ledger.write(8))
     assert world.state() == ledger.expected
 
 
@@ -366,17 +366,17 @@ def test_a_ledger_has_one_application_id_and_an_application_id_one_ledger(
     world.engine, ours = engine, world.kafka.topic_prefix
     ledger = ExpectedState(world)
     world.start("a")
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     other = KafkaSettings(**(world.kafka.model_dump(exclude_unset=True) | {"topic_prefix": f"{ours}-staging"}))
     create_topics(other, engine)
     monkeypatch.setattr(engine_switch, "SESSION_OVER_S", 3)  # the member is alive, so no wait would see it expire
     with pytest.raises(engine_switch.ApplicationIdError, match="AMENDS_PROCESSOR__APPLICATION_ID") as refusal:
-        check_start(other, refold=False, engine=engine, application_id=ours)
+        check_start(other, rebuild=False, engine=engine, application_id=ours)
     assert refusal.value.exit_code == 78
     if engine == FAUST:
         code, words = refused(world.kafka, AMENDS, engine, AMENDS_PROCESSOR__APPLICATION_ID=f"{ours}-second")
         assert (code, "AMENDS_PROCESSOR__APPLICATION_ID" in words) == (78, True), words
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     assert world.state() == ledger.expected
 
 

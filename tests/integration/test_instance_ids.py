@@ -34,17 +34,17 @@ def world(
 def test_of_two_processes_with_one_instance_id_the_older_exits_with_a_message(
     world: KafkaWorld,
 ) -> None:
-    """While facts come: then a checkpoint that is refused tells of it before the group does."""
+    """While events come: then a checkpoint that is refused tells of it before the group does."""
     ledger = ExpectedState(world)
     world.start("older", instance_id="processor-1")
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     world.start("newer", instance_id="processor-1")
     until(lambda: ledger.write(4) > 0 and world.exit_code("older") is not None, lambda: "both go on")
     assert "another process is using the instance id 'processor-1': give each process its own" in world.why_it_ended(
         "older"
     )
     assert world.exit_code("older") == EngineError.exit_code
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     assert world.exit_code("newer") is None
     assert world.state() == ledger.expected
 
@@ -60,12 +60,12 @@ def test_a_process_restarted_under_its_instance_id_regains_its_partitions_withou
     start("first", "processor-1")
     start("second", "processor-2")
     world.await_owners("first", "second")
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     had, others = world.shares("first")[-1], world.shares("second")
     world.kill("first")
     ledger.write(20)
     start("first again", "processor-1")
-    world.await_folded(ledger.write(20))
+    world.await_applied(ledger.write(20))
     assert world.shares("first again")[-1] == had
     assert world.shares("second") == others
     assert world.state() == ledger.expected

@@ -27,7 +27,7 @@ from amends.kafka.settings import KafkaSettings
 from amends.local.servers.kafka import KafkaServer
 from amends.processors.runtime.interfaces import OtherEngineError
 from amends.processors.service.startup_checks import TopicsRefusedError, check_start
-from amends.schemas.commands import Phase, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord, UndoCommand
 from amends.schemas.contract import CallTerms, Contract, Effect, Idempotency, UndoTerms
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
@@ -49,8 +49,8 @@ def world(kafka: KafkaServer, topic_prefix: str, tmp_path: Path) -> Iterator[Kaf
     made.close()
 
 
-def echoes(kafka: KafkaSettings) -> list[WorkflowEcho]:
-    return [echo for echo in read(kafka, kafka.topics.workflows) if isinstance(echo, WorkflowEcho)]
+def statuses(kafka: KafkaSettings) -> list[StatusRecord]:
+    return [status for status in read(kafka, kafka.topics.workflows) if isinstance(status, StatusRecord)]
 
 
 def kept(kafka: KafkaSettings) -> int:
@@ -68,7 +68,7 @@ def test_sigterm_stops_the_command_after_a_last_checkpoint(settings: KafkaSettin
         with Publisher(settings) as publisher:
             event = WorkflowEvent(workflow_id="order-1", status=WorkflowStatus.STARTED, epoch=0)
             publisher.publish_sync(settings.topics.ledger, key=b"order-1", value=encode(event))
-        until(lambda: [e.phase for e in echoes(settings)] == [Phase.RUNNING], log.read_text)
+        until(lambda: [e.phase for e in statuses(settings)] == [Phase.RUNNING], log.read_text)
         assert kept(settings) == 0, "no checkpoint was due yet"
         assert healthy(log) == 200
         process.send_signal(signal.SIGTERM)
@@ -113,7 +113,7 @@ def test_a_silent_agent_is_detected_and_an_undo_command_is_sent_for_its_step(
             done = replace(step, status=StepStatus.SUCCEEDED, contract=None, undo_arguments=b"{}")
             publisher.publish_sync(ledger, key=key, value=encode(step))
             publisher.publish_sync(ledger, key=key, value=encode(done))
-        until(lambda: Phase.TURNED in [e.phase for e in echoes(settings)], log.read_text)
+        until(lambda: Phase.TURNED in [e.phase for e in statuses(settings)], log.read_text)
         until(lambda: len(read(settings, settings.topics.undo("default"))) > 0, log.read_text)
         found = read(settings, settings.topics.undo("default"))[0]
         assert isinstance(found, UndoCommand)
@@ -138,22 +138,22 @@ def healthy(log: Path) -> int:
 
 def test_missing_topics_are_an_error_that_says_how_to_create_them(settings: KafkaSettings) -> None:
     with pytest.raises(TopicsRefusedError, match="amends topics create"):
-        check_start(settings, refold=False)
+        check_start(settings, rebuild=False)
 
 
 def test_a_wrong_partition_count_is_refused(settings: KafkaSettings) -> None:
     create_topics(settings)
     with pytest.raises(TopicsRefusedError, match="partitions"):
-        check_start(settings.model_copy(update={"partitions": 4}), refold=False)
+        check_start(settings.model_copy(update={"partitions": 4}), rebuild=False)
 
 
-def test_the_state_of_another_engine_is_refused_unless_it_is_to_be_refolded(settings: KafkaSettings) -> None:
+def test_the_state_of_another_engine_is_refused_unless_it_is_to_be_rebuilt(settings: KafkaSettings) -> None:
     create_topics(settings)
-    check_start(settings, refold=False)
+    check_start(settings, rebuild=False)
     write_state_of_faust(settings)
     with pytest.raises(OtherEngineError, match="--refold"):
-        check_start(settings, refold=False)
-    check_start(settings, refold=True)
+        check_start(settings, rebuild=False)
+    check_start(settings, rebuild=True)
 
 
 @pytest.mark.parametrize(("key", "value"), [(b"w", b"no state"), (b"w\x00\x00x", b"[]"), (b"\x00partition", b"7")])
@@ -174,7 +174,7 @@ def test_a_state_that_cannot_be_read_is_refused_with_what_to_do(
 def test_state_without_a_committed_offset_is_rejected_with_the_fix(
     world: KafkaWorld,
 ) -> None:
-    """Kafka has forgotten the group's offsets: folded from its beginning, the ledger would count twice."""
+    """Kafka has forgotten the group's offsets: applied from its beginning, the ledger would count twice."""
     ExpectedState(world).write(8)
     topic = world.kafka.topics.changelog()
     world.publisher.publish_sync(topic, key=KEYS[3], value=tally.encode(tally.Count(count=5)), partition=1)
@@ -195,18 +195,18 @@ def write_state_of_faust(kafka: KafkaSettings) -> None:
         publisher.publish_sync(topic, key=b"order-1", value=b"state")
 
 
-def test_a_refold_builds_the_same_state_and_drops_state_that_is_not_in_the_ledger(world: KafkaWorld) -> None:
+def test_a_rebuild_builds_the_same_state_and_drops_state_that_is_not_in_the_ledger(world: KafkaWorld) -> None:
     ledger = ExpectedState(world)
     world.start("a")
-    world.await_folded(ledger.write(40))
+    world.await_applied(ledger.write(40))
     world.stop("a")
     known = world.state()
     topic = world.kafka.topics.changelog()
     world.publisher.publish_sync(topic, key=b"never-started", value=b'{"count": 7}', partition=0)
     assert b"never-started" in world.state()
-    world.start("b", refold=True)
+    world.start("b", rebuild=True)
     until(lambda: world.state() == known, lambda: str(world.state()))
-    world.await_folded(ledger.write(8))
+    world.await_applied(ledger.write(8))
     assert world.state() == ledger.expected
 
 
@@ -216,9 +216,9 @@ def test_an_unreachable_broker_is_waited_for_and_nothing_is_lost(own_kafka: Kafk
     try:
         ledger = ExpectedState(world)
         world.start("a")
-        world.await_folded(ledger.write(40))
+        world.await_applied(ledger.write(40))
         own_kafka.restart()
-        world.await_folded(ledger.write(40))
+        world.await_applied(ledger.write(40))
         assert world.state() == ledger.expected
     finally:
         world.close()

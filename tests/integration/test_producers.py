@@ -61,8 +61,8 @@ def test_a_scope_on_kafka_is_answered_and_confirmed(runtime: Runtime, processor:
     assert processor.statuses("w") == [
         "workflow STARTED", "shop.charge STARTED", "shop.charge SUCCEEDED", "workflow SUCCEEDED",
     ]  # fmt: skip
-    started = processor.facts[0][0]
-    assert all(fact.workflow_offset == started for _, fact in processor.facts[1:])
+    started = processor.events[0][0]
+    assert all(event.workflow_offset == started for _, event in processor.events[1:])
 
 
 async def test_many_tasks_each_in_a_workflow_of_its_own(runtime: Runtime, processor: Answerer) -> None:
@@ -72,7 +72,7 @@ async def test_many_tasks_each_in_a_workflow_of_its_own(runtime: Runtime, proces
         return wf.outcome
 
     assert await asyncio.gather(*(agent(number) for number in range(60))) == [Succeeded()] * 60
-    steps = [fact for _, fact in processor.facts if isinstance(fact, StepEvent)]
+    steps = [event for _, event in processor.events if isinstance(event, StepEvent)]
     assert len({step.step_id for step in steps}) == 180
 
 
@@ -146,7 +146,7 @@ def test_an_outcome_of_five_megabytes_is_written_as_a_prefix_and_a_digest(
             pytest.fail("the block ran")
     assert wf.outcome == Succeeded()
     (output,) = [
-        fact.output_payload for _, fact in processor.facts if isinstance(fact, StepEvent) and fact.output_payload
+        event.output_payload for _, event in processor.events if isinstance(event, StepEvent) and event.output_payload
     ]
     cut = decode_payload(output)
     assert isinstance(cut, Cut)
@@ -183,7 +183,7 @@ def test_an_agent_killed_inside_a_call_has_left_its_intent(kafka_settings: Kafka
     killed = subprocess.run([sys.executable, "-c", KILLED, shown], capture_output=True, timeout=60)
     assert killed.stdout == b"inside\n", killed.stderr.decode()
     assert killed.returncode == -9
-    wait_for(lambda: len(processor.facts) == 4)
+    wait_for(lambda: len(processor.events) == 4)
     assert processor.statuses("w") == [
         "workflow STARTED", "shop.label STARTED", "shop.label SUCCEEDED", "shop.label STARTED",
     ]  # fmt: skip
@@ -223,7 +223,7 @@ def test_workers_that_are_forked_record_as_their_parent_does(
     root = Path(__file__).parents[2]
     forked = subprocess.run([sys.executable, "-c", FORKED, shown], capture_output=True, timeout=90, cwd=root)
     assert forked.returncode == 0, forked.stderr.decode()
-    attempts = {fact.attempt for _, fact in processor.facts if isinstance(fact, StepEvent)}
+    attempts = {event.attempt for _, event in processor.events if isinstance(event, StepEvent)}
     assert len(attempts) == 4
 
 

@@ -16,7 +16,7 @@ from amends.producers import ProducerSettings, recorder, workflow
 from amends.producers.execution.kafka_ledger import kafka_runtime
 from amends.schemas.commands import Phase
 
-OVERLAY = """
+OVERRIDES = """
 tools:
   shop.pay:
     effect: compensable
@@ -37,7 +37,7 @@ def test_a_compensator_without_modules_undoes_by_http_and_by_mcp(
     cluster = settings_of(kafka, topic_prefix, partitions=1).model_copy(update={"lanes": ("shop",)})
     create_topics(cluster)
     eventually(lambda: not check_topics(cluster))
-    (tmp_path / "contracts.yaml").write_text(OVERLAY)
+    (tmp_path / "contracts.yaml").write_text(OVERRIDES)
     waits = dict.fromkeys(("lease_ms", "standing_within_ms", "write_within_ms"), DEADLINE_S * 1_000)
     told = ProducerSettings.model_validate({"overlay_file": tmp_path / "contracts.yaml", **waits})
     parts, runtime = ManagedProcesses(environment(cluster, ""), tmp_path), kafka_runtime(cluster, told)
@@ -50,7 +50,7 @@ def test_a_compensator_without_modules_undoes_by_http_and_by_mcp(
             parts.amends("processor", "processor")
             parts.amends("compensator", "compensator", "--lane", "shop", "--processes", "1", environment=variables)
             phases: list[Phase] = []
-            runtime.ledger.follow("w", lambda echo: phases.append(echo.phase))
+            runtime.ledger.follow("w", lambda status: phases.append(status.phase))
             with suppress(TimeoutError), workflow("w", runtime=runtime):
                 for tool, id in (("shop.pay", "pay_1"), ("shop.order", 7)):
                     with recorder.step(tool) as step:

@@ -35,7 +35,7 @@ from amends.local.supervision.components import AMENDS, ManagedProcess, ManagedP
 from amends.local.supervision.components import environment as variables_of
 from amends.processors.runtime.watchdog import EXIT_CODE
 from amends.schemas.attributes.workflows import RETENTION
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import UndoEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import PAUSE_SNAPSHOT_KEY
 from amends.schemas.serialization.codec import UnreadableRecord, decode
@@ -115,8 +115,8 @@ class Deployment:
             return [record for batch in reader.read(dict.fromkeys(ends, HEAD), ends) for record in batch]
 
     def phase(self, name: str) -> Phase | None:
-        echoes = [decode(r.value, r) for r in self.read(self.kafka.topics.workflows) if r.key == name.encode()]
-        return next((echo.phase for echo in reversed(echoes) if isinstance(echo, WorkflowEcho)), None)
+        statuses = [decode(r.value, r) for r in self.read(self.kafka.topics.workflows) if r.key == name.encode()]
+        return next((status.phase for status in reversed(statuses) if isinstance(status, StatusRecord)), None)
 
     def compensated(self, name: str) -> Callable[[], bool]:
         return lambda: self.phase(name) is Phase.COMPENSATED
@@ -146,8 +146,8 @@ class Deployment:
 
 def body_of(name: str) -> bytes:
     """Return the STARTED of a workflow as another program writes it."""
-    fact = WorkflowEvent(name, 0, WorkflowStatus.STARTED, agent_id="go", lease_ms=600_000)
-    return avro_body(fact, with_a_mood(), mood="blue")
+    event = WorkflowEvent(name, 0, WorkflowStatus.STARTED, agent_id="go", lease_ms=600_000)
+    return avro_body(event, with_a_mood(), mood="blue")
 
 
 def with_a_mood() -> dict[str, Any]:
@@ -230,8 +230,8 @@ def test_both_framings_share_a_topic_and_a_registry_outage_stops_nothing(
         f"{what} {name}" for name in names for what in ("do", "begin", "undo")
     )
     assert not deployment.read(topics.ledger_dead_letters)
-    undone = [fact for r in deployment.read(topics.ledger) if isinstance(fact := decode(r.value, r), UndoEvent)]
-    assert {fact.workflow_id for fact in undone} == set(names)
+    undone = [event for r in deployment.read(topics.ledger) if isinstance(event := decode(r.value, r), UndoEvent)]
+    assert {event.workflow_id for event in undone} == set(names)
     shown = deployment.command("workflows", "list", "--json")
     assert {row["workflow_id"] for row in json.loads(shown.stdout)} == set(names), shown.stderr
 

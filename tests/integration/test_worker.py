@@ -78,10 +78,10 @@ async def test_a_command_is_executed_once_recorded_and_settled(served: Served, w
     await rig.until(lambda: rig.undo_statuses(workflow) == ["STARTED", "UNDONE"])
     rig.command(command)
     await rig.until(lambda: rig.undo_statuses(workflow) == ["STARTED", "UNDONE", "STARTED"])
-    facts = [fact for fact in rig.facts(workflow) if isinstance(fact, UndoEvent)]
-    assert facts[2].owner != facts[0].owner, "the second delivery started, read back, and lost"
+    events = [event for event in rig.events(workflow) if isinstance(event, UndoEvent)]
+    assert events[2].owner != events[0].owner, "the second delivery started, read back, and lost"
     assert rig.done(workflow) == 1
-    assert facts[1].verified == (tool == "files.coroutine")
+    assert events[1].verified == (tool == "files.coroutine")
     client = connect(rig.redis_url)
     registry = RedisRegistry(client, prefix=rig.kafka.topic_prefix)
     (answer,) = await registry.claim((ClaimRequest(command.entries[0].key, 9, "x", 1, workflow),))
@@ -116,7 +116,7 @@ async def test_a_tool_that_is_not_deployed_fails_with_that_reason_and_may_be_tri
     rig, _ = served
     rig.command(rig.undo(workflow, handler="files.renamed"))
     await rig.until(lambda: rig.undo_statuses(workflow) == ["STARTED", "FAILED"])
-    failed = rig.facts(workflow)[-1]
+    failed = rig.events(workflow)[-1]
     assert isinstance(failed, UndoEvent)
     assert failed.retryable
     assert failed.error is not None
@@ -138,14 +138,14 @@ async def test_a_probe_reads_the_step_from_the_ledger_and_a_resend_makes_the_cal
     await rig.until(lambda: rig.decisions(workflow) == ["absent"])
     known = [r.offset for r in rig.records(rig.kafka.topics.ledger) if r.key == record_key(workflow)]
     rig.command(replace(resend, as_of=known[-1]))
-    await rig.until(lambda: len(rig.facts(workflow)) == 4)
+    await rig.until(lambda: len(rig.events(workflow)) == 4)
     rig.command(replace(probe, number=1))
     await rig.until(lambda: rig.decisions(workflow) == ["absent", "present"])
-    last = rig.facts(workflow)[-1]
+    last = rig.events(workflow)[-1]
     assert isinstance(last, Resolution)
     assert last.undo_arguments is not None
-    resent = [fact for fact in rig.facts(workflow) if isinstance(fact, StepEvent)][1:]
-    assert [fact.status for fact in resent] == [StepStatus.STARTED, StepStatus.SUCCEEDED]
+    resent = [event for event in rig.events(workflow) if isinstance(event, StepEvent)][1:]
+    assert [event.status for event in resent] == [StepStatus.STARTED, StepStatus.SUCCEEDED]
     assert [line for line in lines_of(rig.world) if workflow in line] == [f"do {workflow} {key}"]
 
 
@@ -192,13 +192,13 @@ async def test_a_record_that_is_not_a_command_is_dead_lettered_byte_for_byte_and
     rig: CompensatorRig,
 ) -> None:
     topic, dead = rig.kafka.topics.undo(LANE), rig.kafka.topics.undo_dead_letters(LANE)
-    fact = encode(StepEvent("w1", "s", "a", 0, StepStatus.STARTED, "t"))
+    event = encode(StepEvent("w1", "s", "a", 0, StepStatus.STARTED, "t"))
     command = rig.undo("w1")
     bad: list[tuple[bytes | None, bytes | None]] = [
         (b"w1", b"\x00\xffnot avro"),
         (b"w1", None),
         (b"w1", b""),
-        (b"w1", fact),
+        (b"w1", event),
         (b"w1", encode(replace(command, workflow_id="another"))),
         (b"w1", os.urandom(1_048_000)),  # as large as the lane takes: its dead letter is larger
         (b"w1", b"z" * 5_000_000),  # larger yet: it was compressed

@@ -14,7 +14,7 @@ class LateCallListener(TopicListener):
 
     def has_late_call(self, workflow_id):
         """Return whether a workflow has started a call that its last status does not cover."""
-        status = self.ask(lambda narrator: narrator.echoes.get(workflow_id))
+        status = self.ask(lambda narrator: narrator.statuses.get(workflow_id))
         return status is not None and status.folded_to < self._last_call_offsets.get(workflow_id, -1)
 
     def _take(self, record):

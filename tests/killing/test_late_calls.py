@@ -23,7 +23,7 @@ def test_a_call_is_late_until_a_status_covers_it(pipeline):
         listener._take(Record(settings.topics.ledger, 0, entry.offset, entry.appended_at_ms, entry.key, entry.value))
 
     def is_late(folded_to):
-        listener.ask(lambda narrator: narrator.echoes.update(order=SimpleNamespace(folded_to=folded_to)))
+        listener.ask(lambda narrator: narrator.statuses.update(order=SimpleNamespace(folded_to=folded_to)))
         return listener.has_late_call("order")
 
     assert (is_late(before_call), is_late(pipeline._entries[-1].offset)) == (True, False)

@@ -24,9 +24,9 @@ from amends.testing import _agents
 from amends.tools.errors import LedgerUnavailable
 
 
-def demo(*options, before="pass", scene="sql"):
+def demo(*options, before="pass", scenario="sql"):
     program = f"import sys; {before}; from amends.console.main import main; main()"
-    command = [sys.executable, "-c", program, "demo", "--scene", scene, *options]
+    command = [sys.executable, "-c", program, "demo", "--scene", scenario, *options]
     mark = new_mark()
     done = subprocess.run(command, env={**os.environ, **mark}, capture_output=True, text=True, timeout=280, check=False)
     assert left_running(mark) == []

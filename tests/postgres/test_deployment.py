@@ -27,11 +27,11 @@ pytestmark = [pytest.mark.kafka, pytest.mark.redis]
 DEADLINE_S = 180
 PASSWORD, WRONG_PASSWORD, STRIPE_KEY = "right-4f1c9e", "wrong-b83a70", "sk_test_1"
 OLD_TAG, FUTURE_TAG = uuid.UUID(int=1), uuid.UUID(int=2**128 - 1)
-SCENES = {"before": "open_shop", "after": "open_shop", "stripe": "open_shop", "locked": "locked_shop"}
+SCENARIOS = {"before": "open_shop", "after": "open_shop", "stripe": "open_shop", "locked": "locked_shop"}
 TABLES = f"""
 create table accounts (name text primary key, balance int);
 create table entries (id serial primary key, account text references accounts on delete cascade);
-insert into accounts select unnest(array{list(SCENES)}), 100;
+insert into accounts select unnest(array{list(SCENARIOS)}), 100;
 insert into entries (account) select name from accounts, generate_series(1, 3);
 insert into amends.changes (tag, relation, operation)
 values ('{OLD_TAG}', 'entries'::regclass, 'I'), ('{FUTURE_TAG}', 'entries'::regclass, 'I')
@@ -44,7 +44,7 @@ def create_databases(postgres):
     rules.write_text("host all keeper 127.0.0.1/32 scram-sha-256\n" + rules.read_text())
     with Database(postgres, "postgres") as admin:
         admin.run(f"create role keeper superuser login password '{PASSWORD}'; select pg_reload_conf()")
-        for name in set(SCENES.values()):
+        for name in set(SCENARIOS.values()):
             admin.run(f"create database {name} template installed")
             with Database(postgres, name) as database:
                 database.run(TABLES)
@@ -91,34 +91,37 @@ def world(postgres, kafka, redis_url, tmp_path_factory):
         parts.amends("processor", "processor")
         parts.amends("compensator", "compensator", "postgres", "stripe", "--processes", "1", environment=secrets)
         agents = {
-            scene: parts.python(scene, "tests.postgres.killed_agent", scene, postgres.url(name))
-            for scene, name in SCENES.items()
+            scenario: parts.python(scenario, "tests.postgres.killed_agent", scenario, postgres.url(name))
+            for scenario, name in SCENARIOS.items()
         }
         yield SimpleNamespace(**locals())
 
 
-def await_rollback(world, scene):
+def await_rollback(world, scenario):
     """Return the agent's exit code and its workflow's timeline, once that is compensated and its rows are restored."""
-    agent, components = world.agents[scene], world.parts.running[:2]
+    agent, components = world.agents[scenario], world.parts.running[:2]
     eventually(lambda: not agent.child.alive, DEADLINE_S)
-    eventually(lambda: world.listener.ask(lambda seen: seen.settled(scene)) or world.parts.dead(components), DEADLINE_S)
-    lines = [line.what for line in world.lines if line.workflow_id == scene]
+    eventually(
+        lambda: world.listener.ask(lambda seen: seen.settled(scenario)) or world.parts.dead(components), DEADLINE_S
+    )
+    lines = [line.what for line in world.lines if line.workflow_id == scenario]
     report = "\n".join([*lines, *(part.log_tail() for part in (agent, *components))])
-    assert world.listener.ask(lambda seen: seen.phase(scene)) is Phase.COMPENSATED, report
+    assert world.listener.ask(lambda seen: seen.phase(scenario)) is Phase.COMPENSATED, report
     assert (
-        world.listener.ask(lambda seen: [each for each in seen.incidents.values() if each.workflow_id == scene]) == []
+        world.listener.ask(lambda seen: [each for each in seen.incidents.values() if each.workflow_id == scenario])
+        == []
     )
 
     def own_rows(contents):
-        return [row for table in ("accounts", "entries") for row in contents[table] if scene in row]
+        return [row for table in ("accounts", "entries") for row in contents[table] if scenario in row]
 
     assert own_rows(world.shop.contents()) == own_rows(world.original) != []
     return agent.child.exit_code, "\n".join(lines)
 
 
-@pytest.mark.parametrize(("scene", "found", "undos"), [("before", "had no effect", 1), ("after", "took effect", 2)])
-def test_an_agent_that_is_killed_at_its_commit_is_rolled_back_without_an_operator(world, scene, found, undos):
-    exit_code, timeline = await_rollback(world, scene)
+@pytest.mark.parametrize(("scenario", "found", "undos"), [("before", "had no effect", 1), ("after", "took effect", 2)])
+def test_an_agent_that_is_killed_at_its_commit_is_rolled_back_without_an_operator(world, scenario, found, undos):
+    exit_code, timeline = await_rollback(world, scenario)
     assert exit_code == -signal.SIGKILL
     counts = [
         timeline.count(text) for text in ("calls postgres.transaction", "succeeded", found, "row(s) were restored")

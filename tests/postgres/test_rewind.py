@@ -1,6 +1,6 @@
 """Five evicted workflows on five partitions have changed one record, and a rewind takes their changes back.
 
-All scenes share one deployment and run at once. Each is judged by the record that its service holds.
+All scenarios share one deployment and run at once. Each is judged by the record that its service holds.
 """
 
 import itertools
@@ -42,18 +42,18 @@ DEADLINE_S, GRACE_MS, WORKFLOWS = 180, 3_000, 5
 KINDS = ("tool", "http", "dynamodb", "s3", "postgres")
 COMPARING_KINDS = [each for each in KINDS if each != "s3"]
 OTHER_WRITES = {"alone": (None, None), "between": (3, "theirs"), "reverted": (5, "v4")}
-"""For each scene, the workflow after which another actor writes to the record, and the value that it writes."""
+"""For each scenario, the workflow after which another actor writes to the record, and the value that it writes."""
 LATE_WRITES = {
     "counted": "stock = 50",
     "same": "state = 'v1'",
     "other": "state = 'v1', note = 'theirs'",
     "earlier": "note = 'theirs'",
 }
-"""What a workflow outside the selection sets in a row: after the preview, or, in the last scene, before it."""
+"""What a workflow outside the selection sets in a row: after the preview, or, in the last scenario, before it."""
 
 
 class Records:
-    """One record for each kind of call and each scene. A write outside a workflow is the other actor's."""
+    """One record for each kind of call and each scenario. A write outside a workflow is the other actor's."""
 
     def __init__(self, service, database):
         self._service, self._database = service, database
@@ -66,49 +66,49 @@ class Records:
             AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
             BillingMode="PAY_PER_REQUEST",
         )
-        for scene in (*OTHER_WRITES, "kept"):
-            service.versions |= {f"/cities/{scene}": ["v0"], f"/pages/{scene}": ["v0"]}
-            self._s3.put_object(Bucket=database.name, Key=scene, Body=b"v0")
-            item = {"id": {"S": scene}, "state": {"S": "v0"}, "version": {"N": "0"}}
+        for scenario in (*OTHER_WRITES, "kept"):
+            service.versions |= {f"/cities/{scenario}": ["v0"], f"/pages/{scenario}": ["v0"]}
+            self._s3.put_object(Bucket=database.name, Key=scenario, Body=b"v0")
+            item = {"id": {"S": scenario}, "state": {"S": "v0"}, "version": {"N": "0"}}
             self._dynamodb.put_item(TableName=database.name, Item=item)
-            database.run(f'create table "{scene}" (id int primary key, state text)')
-            database.run(f"insert into \"{scene}\" values (1, 'v0')")
+            database.run(f'create table "{scenario}" (id int primary key, state text)')
+            database.run(f"insert into \"{scenario}\" values (1, 'v0')")
 
-    def write(self, kind, scene, value, *, is_agent):
+    def write(self, kind, scenario, value, *, is_agent):
         if kind == "tool" and is_agent:
-            rewound_tools.move(scene, value)
+            rewound_tools.move(scenario, value)
         elif kind in ("tool", "http"):
-            rewound_tools.write("cities" if kind == "tool" else "pages", scene, value)
+            rewound_tools.write("cities" if kind == "tool" else "pages", scenario, value)
         elif kind == "s3":
-            self._s3.put_object(Bucket=self._database.name, Key=scene, Body=value.encode())
+            self._s3.put_object(Bucket=self._database.name, Key=scenario, Body=value.encode())
         elif kind == "dynamodb":  # with optimistic locking
             self._dynamodb.update_item(
                 TableName=self._database.name,
-                Key={"id": {"S": scene}},
+                Key={"id": {"S": scenario}},
                 UpdateExpression="SET #state = :state, version = version + :one",
                 ConditionExpression="version = :seen",
                 ExpressionAttributeNames={"#state": "state"},
                 ExpressionAttributeValues={
                     ":state": {"S": value},
                     ":one": {"N": "1"},
-                    ":seen": self._read_item(scene)["version"],
+                    ":seen": self._read_item(scenario)["version"],
                 },
             )
         else:
             with psycopg.connect(self._database.url) as connection:
-                connection.execute(f'update "{scene}" set state = %s', [value])
+                connection.execute(f'update "{scenario}" set state = %s', [value])
 
-    def read(self, kind, scene):
+    def read(self, kind, scenario):
         if kind in ("tool", "http"):
-            return self._service.versions[f"/{'cities' if kind == 'tool' else 'pages'}/{scene}"][-1]
+            return self._service.versions[f"/{'cities' if kind == 'tool' else 'pages'}/{scenario}"][-1]
         if kind == "s3":
-            return self._s3.get_object(Bucket=self._database.name, Key=scene)["Body"].read().decode()
+            return self._s3.get_object(Bucket=self._database.name, Key=scenario)["Body"].read().decode()
         if kind == "dynamodb":
-            return self._read_item(scene)["state"]["S"]
-        return self._database.run(f'select state from "{scene}"')[0][0]
+            return self._read_item(scenario)["state"]["S"]
+        return self._database.run(f'select state from "{scenario}"')[0][0]
 
-    def _read_item(self, scene):
-        return self._dynamodb.get_item(TableName=self._database.name, Key={"id": {"S": scene}})["Item"]
+    def _read_item(self, scenario):
+        return self._dynamodb.get_item(TableName=self._database.name, Key={"id": {"S": scenario}})["Item"]
 
 
 def id_on(partition, name):
@@ -117,17 +117,17 @@ def id_on(partition, name):
 
 
 def run_agents(records, runtime):
-    """Run the workflows of all scenes, and return their ids by scene, oldest first."""
+    """Run the workflows of all scenarios, and return their ids by scenario, oldest first."""
     ids = {}
-    for kind, (scene, (after, theirs)) in itertools.product(KINDS, OTHER_WRITES.items()):
-        release = f"{kind}-{scene}"
-        ids[kind, scene] = [id_on(partition, release) for partition in range(WORKFLOWS)]
-        for number, name in enumerate(ids[kind, scene], start=1):
+    for kind, (scenario, (after, theirs)) in itertools.product(KINDS, OTHER_WRITES.items()):
+        release = f"{kind}-{scenario}"
+        ids[kind, scenario] = [id_on(partition, release) for partition in range(WORKFLOWS)]
+        for number, name in enumerate(ids[kind, scenario], start=1):
             with workflow(name, runtime=runtime, release=release, confirm="raise"):
-                records.write(kind, scene, f"v{number}", is_agent=True)
+                records.write(kind, scenario, f"v{number}", is_agent=True)
             if number == after:
                 with exempt():  # as in a process without amends
-                    records.write(kind, scene, theirs, is_agent=False)
+                    records.write(kind, scenario, theirs, is_agent=False)
     return ids
 
 
@@ -165,34 +165,34 @@ def await_eviction(store, runtime, ids):
 def start_beside_other_workflows(rewinds, store, database, runtime):
     """Start one rewind for each of `LATE_WRITES`, and return their ids."""
 
-    def update(name, scene, values):
+    def update(name, scenario, values):
         with (
             intercept(contracts=["postgres"]),
             workflow(name, runtime=runtime, confirm="raise"),
             psycopg.connect(database.url) as connection,
         ):
-            connection.execute(f"update {scene} set {values}")
+            connection.execute(f"update {scenario} set {values}")
         assert store.catch_up(timeout_s=DEADLINE_S)
 
     started = {}
     database.install(counters=["stock"])
-    for scene, values in LATE_WRITES.items():
-        database.run(f"create table {scene} (id int primary key, state text, note text, stock int default 10)")
-        database.run(f"insert into {scene} values (1, 'v0')")
-        update(f"bad-{scene}", scene, "stock = stock - 1" if scene == "counted" else "state = 'v1'")
-        if scene == "earlier":
-            update(f"good-{scene}", scene, values)
-        preview = rewinds.preview(Selection(ids=(f"bad-{scene}",)), "ann")
-        if scene != "earlier":
-            update(f"good-{scene}", scene, values)
-        started[scene] = rewinds.start(preview.id, preview.version, "ann", "a bad release").id
+    for scenario, values in LATE_WRITES.items():
+        database.run(f"create table {scenario} (id int primary key, state text, note text, stock int default 10)")
+        database.run(f"insert into {scenario} values (1, 'v0')")
+        update(f"bad-{scenario}", scenario, "stock = stock - 1" if scenario == "counted" else "state = 'v1'")
+        if scenario == "earlier":
+            update(f"good-{scenario}", scenario, values)
+        preview = rewinds.preview(Selection(ids=(f"bad-{scenario}",)), "ann")
+        if scenario != "earlier":
+            update(f"good-{scenario}", scenario, values)
+        started[scenario] = rewinds.start(preview.id, preview.version, "ann", "a bad release").id
     return started
 
 
-def rewind_all(rewinds, scenes, others):
+def rewind_all(rewinds, scenarios, others):
     started = list(others)
-    for kind, scene in scenes:
-        preview = rewinds.preview(Selection(release=f"{kind}-{scene}", since_ms=1), "ann")
+    for kind, scenario in scenarios:
+        preview = rewinds.preview(Selection(release=f"{kind}-{scenario}", since_ms=1), "ann")
         assert (preview.count, preview.longest_chain) == (WORKFLOWS, WORKFLOWS), preview
         started.append(rewinds.start(preview.id, preview.version, "ann", "a bad release").id)
 
@@ -255,11 +255,11 @@ def world(request, postgres, kafka, redis_url, tmp_path_factory):
         )
 
 
-def list_incidents(world, kind, scene):
-    """Return the number of the workflow and the kind of every incident that was ever opened in a scene."""
+def list_incidents(world, kind, scenario):
+    """Return the number of the workflow and the kind of every incident that was ever opened in a scenario."""
     return [
         (number, incident.kind)
-        for number, workflow_id in enumerate(world.ids[kind, scene], start=1)
+        for number, workflow_id in enumerate(world.ids[kind, scenario], start=1)
         for incident in world.store.incident_records(IncidentFilter(workflow=workflow_id, closed_too=True))
     ]
 
@@ -286,29 +286,29 @@ def test_a_revert_of_the_last_workflow_is_kept_and_reaches_an_operator(world, ki
     assert list_incidents(world, kind, "reverted") == [(5, "changed_since")]
 
 
-@pytest.mark.parametrize(("scene", "value"), [("between", "theirs"), ("reverted", "v4")])
-def test_another_actors_version_in_a_bucket_is_kept_without_an_operator(world, scene, value):
-    assert (world.records.read("s3", scene), list_incidents(world, "s3", scene)) == (value, [])
+@pytest.mark.parametrize(("scenario", "value"), [("between", "theirs"), ("reverted", "v4")])
+def test_another_actors_version_in_a_bucket_is_kept_without_an_operator(world, scenario, value):
+    assert (world.records.read("s3", scenario), list_incidents(world, "s3", scenario)) == (value, [])
 
 
 @pytest.mark.parametrize(
-    ("scene", "row", "status", "note"),
+    ("scenario", "row", "status", "note"),
     [
         ("same", ("v1", None), "stuck", "The data may have changed after the call"),
         ("other", ("v0", "theirs"), "needs-check", "updated the row (id = 1) of other"),
         ("earlier", ("v0", "theirs"), "needs-check", "updated the row (id = 1) of earlier"),
     ],
 )
-def test_another_workflows_write_to_a_row_is_reported(world, scene, row, status, note):
-    [member] = world.rewinds.members(world.late[scene], MemberQuery()).rows
-    assert (world.database.run(f"select state, note from {scene}"), member.status) == ([row], status)
+def test_another_workflows_write_to_a_row_is_reported(world, scenario, row, status, note):
+    [member] = world.rewinds.members(world.late[scenario], MemberQuery()).rows
+    assert (world.database.run(f"select state, note from {scenario}"), member.status) == ([row], status)
     assert note in member.note
-    assert "cannot see work that left no trace in its rows" in world.rewinds.get(world.late[scene]).warning
+    assert "cannot see work that left no trace in its rows" in world.rewinds.get(world.late[scenario]).warning
 
 
-@pytest.mark.parametrize(("scene", "is_undone"), [("other", True), ("same", False)])
-def test_the_download_says_what_an_undo_leaves_behind(world, scene, is_undone):
-    [row] = world.rewinds.report_rows(world.late[scene])
+@pytest.mark.parametrize(("scenario", "is_undone"), [("other", True), ("same", False)])
+def test_the_download_says_what_an_undo_leaves_behind(world, scenario, is_undone):
+    [row] = world.rewinds.report_rows(world.late[scenario])
     assert ("ON CONFLICT DO NOTHING" in dict(zip(COLUMNS, row, strict=True))["residue"]) is is_undone
 
 

@@ -6,7 +6,7 @@ from tests.support.event_samples import Appended, partition
 
 from amends.processors.output.outbox import command_name
 from amends.processors.state_machine.partition import Partition
-from amends.schemas.commands import DeadLetter, Incident, ProbeCommand, ResendCommand, UndoCommand, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, ProbeCommand, ResendCommand, StatusRecord, UndoCommand
 from amends.schemas.serialization.codec import decode
 
 LATER_MS = 3_000
@@ -14,8 +14,8 @@ LATER_MS = 3_000
 
 def poll_output(machine: Partition, now_ms: int) -> list[object]:
     """Return the records that the state machine sends now, including timeouts."""
-    emissions = [*machine.timeouts(now_ms), *machine.outputs(now_ms)]
-    return [decode(e.value or b"") for e in emissions if not e.topic.startswith("dlq.amends.ledger")]
+    outputs = [*machine.timeouts(now_ms), *machine.outputs(now_ms)]
+    return [decode(e.value or b"") for e in outputs if not e.topic.startswith("dlq.amends.ledger")]
 
 
 def replay(records: list[Appended], restored_before: int | None = None) -> tuple[Partition, list[object]]:
@@ -24,7 +24,7 @@ def replay(records: list[Appended], restored_before: int | None = None) -> tuple
     for number, record in enumerate(records):
         if number == restored_before:
             kept.update(machine.changes())
-            machine = restored(kept, machine.folded_to)
+            machine = restored(kept, machine.applied_to)
         machine.apply_record(record)
         sent.extend(poll_output(machine, record.appended_at_ms))
     for round_ in range(1, 4):
@@ -54,7 +54,7 @@ def decided(sent: list[object]) -> set[object]:
                 names.update(("undo", e.step_id, e.generation, e.attempt, e.key, e.arguments) for e in record.entries)
             case ProbeCommand() | ResendCommand():
                 names.add(command_name(record))
-            case WorkflowEcho():
+            case StatusRecord():
                 names.add(("echo", record.phase, record.epoch, record.answers_offset))
             case Incident():
                 names.add(("incident", record.incident_id, record.state, record.version))

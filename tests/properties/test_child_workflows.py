@@ -113,7 +113,7 @@ class Play:
         engine = self.cluster.engines[number]
         for partition in engine.partitions:
             for _ in range(self.rng.randrange(6)):
-                engine.fold_next(partition)
+                engine.apply_next(partition)
                 if self.rng.random() < 0.5:
                     engine.send_next(partition)
         self.cluster.crash(number)

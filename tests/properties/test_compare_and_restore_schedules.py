@@ -26,7 +26,7 @@ from amends.compensators.core.effects import (
     Claim,
     Compare,
     Effect,
-    LedgerEvent,
+    LedgerEntry,
     MatchesAfterImage,
     ReadBack,
     ReadClock,
@@ -143,17 +143,17 @@ class Play:
                 return self.registry.claim_now(requests)
             case Renew() | Settle():
                 return True
-            case Write(facts=facts):
-                return tuple(Written(self.ledger.append(event)) for event in facts)
-            case Send(facts=facts):
-                self.sent += [Written(self.ledger.append(event)) for event in facts]
+            case Write(events=events):
+                return tuple(Written(self.ledger.append(event)) for event in events)
+            case Send(events=events):
+                self.sent += [Written(self.ledger.append(event)) for event in events]
                 return None
             case AwaitSent():
                 answers, self.sent = tuple(self.sent), []
                 return answers
             case ReadBack():
                 entries = self.ledger.entries[effect.from_offset : effect.to_offset + 1]
-                return tuple(LedgerEvent(e.offset, decode(e.value or b"")) for e in entries)  # type: ignore[arg-type]
+                return tuple(LedgerEntry(e.offset, decode(e.value or b"")) for e in entries)  # type: ignore[arg-type]
             case ReadClock() | ReadWallClock():
                 return now_ms
             case Wait():

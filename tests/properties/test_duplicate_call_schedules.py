@@ -39,7 +39,7 @@ class Agent:
         self._sees = sees
         self._scope = wf._session.scope
         self._world = world
-        self._flow: Generator[Effect, Any, Any] = call_flow(asked, self._scope.terms)
+        self._flow: Generator[Effect, Any, Any] = call_flow(asked, self._scope.config)
         self._next: Effect | End = advance(self._flow, None)
         self._go_on()
 

@@ -20,7 +20,7 @@ from amends.schemas.attributes.workflows import BEHIND
 from amends.schemas.contract import Contract
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -40,17 +40,17 @@ ENDS = (StepStatus.SUCCEEDED, StepStatus.FAILED, StepStatus.UNKNOWN, StepStatus.
 class History:
     """Events in one possible order, each with the events that must precede it."""
 
-    facts: list[Fact] = field(default_factory=list)
+    events: list[LedgerEvent] = field(default_factory=list)
     needs: list[tuple[int, ...]] = field(default_factory=list)
 
-    def add(self, event: Fact, *needs: int) -> int:
-        self.facts.append(event)
+    def add(self, event: LedgerEvent, *needs: int) -> int:
+        self.events.append(event)
         self.needs.append(needs)
-        return len(self.facts) - 1
+        return len(self.events) - 1
 
     def ordered(self, draw: st.DrawFn) -> list[int]:
         """Return another order that is possible."""
-        left, order = set(range(len(self.facts))), list[int]()
+        left, order = set(range(len(self.events))), list[int]()
         while left:
             ready = sorted(n for n in left if not left.intersection(self.needs[n]))
             order.append(draw(st.sampled_from(ready)))
@@ -92,7 +92,7 @@ def histories(draw: st.DrawFn) -> History:
         _step(history, f"s{number}", contract, rollback, draw, () if savepoint is None else (savepoint,))
     if trigger == "claimed":  # an agent reports success after all its calls
         claim = WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED)
-        history.add(claim, *range(len(history.facts)))
+        history.add(claim, *range(len(history.events)))
     return history
 
 
@@ -103,9 +103,9 @@ def _savepoint(history: History, draw: st.DrawFn) -> int:
         started = history.add(_step_event(f"b{number}", contract, "p1", StepStatus.STARTED))
         end = draw(st.sampled_from((StepStatus.SUCCEEDED, StepStatus.FAILED)))
         history.add(_step_event(f"b{number}", contract, "p1", end), started)
-    known = str(len(history.facts))  # START is at offset 0
+    known = str(len(history.events))  # START is at offset 0
     taken = WorkflowEvent("w", 0, WorkflowStatus.SAVEPOINT, savepoint="here", attributes={BEHIND: known})
-    return history.add(taken, *range(len(history.facts)))
+    return history.add(taken, *range(len(history.events)))
 
 
 def _roll_back(history: History, trigger: str, savepoint: int | None) -> int | None:
@@ -156,7 +156,7 @@ def _undo(history: History, step: str, needs: tuple[int, ...], draw: st.DrawFn) 
 def decisions(history: History, order: list[int]) -> object:
     """Return the resulting phase and epoch, and the state of each step's call and undo."""
     machine = partition()
-    for record in ledger_of([Sample(START, 0), *(Sample(history.facts[n], 1) for n in order)]):
+    for record in ledger_of([Sample(START, 0), *(Sample(history.events[n], 1) for n in order)]):
         machine.apply_record(record)
     workflow = machine.workflow("w")
     assert workflow is not None
@@ -180,5 +180,5 @@ def test_any_order_and_repetition_that_writers_allow_ends_in_the_same_decisions(
     case: tuple[History, list[int]],
 ) -> None:
     history, order = case
-    statuses = [str(getattr(history.facts[n], "status", "answer")) for n in order]
-    assert decisions(history, order) == decisions(history, list(range(len(history.facts)))), statuses
+    statuses = [str(getattr(history.events[n], "status", "answer")) for n in order]
+    assert decisions(history, order) == decisions(history, list(range(len(history.events)))), statuses

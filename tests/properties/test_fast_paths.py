@@ -20,7 +20,7 @@ from amends.processors.planning.timeouts import armed_timers, soonest_ms
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.commands import Command, UndoCommand
 from amends.schemas.contract import Contract
-from amends.schemas.facts import Fact, StepEvent, StepStatus, TimeoutKind, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import LedgerEvent, StepEvent, StepStatus, TimeoutKind, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
 
 REPEAT_MS = 1_000
@@ -129,12 +129,12 @@ def calls_per_event(contract: Contract, unknown: int) -> float:
             contract=encode(contract) if started else None,
         )
 
-    facts: list[Fact] = [START]
+    events: list[LedgerEvent] = [START]
     for number in range(unknown):
-        facts += [event(number, StepStatus.STARTED), event(number, StepStatus.UNKNOWN)]
-    facts.append(WorkflowEvent("w", 0, WorkflowStatus.FAILED))
-    facts += [event(number % unknown, StepStatus.UNKNOWN) for number in range(40)]
-    records = ledger_of([Sample(event, 1) for event in facts])
+        events += [event(number, StepStatus.STARTED), event(number, StepStatus.UNKNOWN)]
+    events.append(WorkflowEvent("w", 0, WorkflowStatus.FAILED))
+    events += [event(number % unknown, StepStatus.UNKNOWN) for number in range(40)]
+    records = ledger_of([Sample(event, 1) for event in events])
     machine, calls, late_ms = partition(), Calls(), 20_000  # by then all have settled
 
     def serve(record: LedgerRecord) -> None:
@@ -166,7 +166,7 @@ def test_a_step_that_left_reconciliation_unnoticed_does_not_crash_the_partition(
     ledger.ended("x", StepStatus.UNKNOWN)
     ledger.report(WorkflowStatus.SUCCEEDED)
     workflow, idle_gaps, now_ms = held(ledger.partition), IdleGaps(), ledger.now_ms
-    assert [timer.name[0] for timer in armed_timers(workflow, idle_gaps, now_ms)] == [TimeoutKind.LADDER]
+    assert [timer.name[0] for timer in armed_timers(workflow, idle_gaps, now_ms)] == [TimeoutKind.RECONCILIATION]
     workflow.unsure.clear()
     assert not list(armed_timers(workflow, idle_gaps, now_ms))
     assert soonest_ms(workflow, idle_gaps, now_ms, {}) is None

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.properties.replay import decided, poll_output, replay, restored, state_of
-from tests.support.event_samples import Sample, facts, ledger_of, partition, stories
+from tests.support.event_samples import Sample, events, ledger_of, partition, stories
 
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand
 
@@ -19,10 +19,10 @@ def test_no_sequence_of_events_makes_the_state_machine_raise(samples: list[Sampl
     assert [t.reason for t in workflow.header.incidents if t.kind == "poisoned"] == []
 
 
-@given(st.lists(st.builds(Sample, facts(), st.just(10)), min_size=1, max_size=8))
+@given(st.lists(st.builds(Sample, events(), st.just(10)), min_size=1, max_size=8))
 def test_events_of_a_workflow_that_never_started_undo_nothing(samples: list[Sample]) -> None:
     without_start = [
-        one for one in samples if getattr(one.fact, "status", None) != "STARTED" or hasattr(one.fact, "step_id")
+        one for one in samples if getattr(one.event, "status", None) != "STARTED" or hasattr(one.event, "step_id")
     ]
     if without_start:
         _, sent = replay(ledger_of(without_start))
@@ -90,5 +90,5 @@ def test_state_survives_a_serialization_round_trip(samples: list[Sample]) -> Non
     machine = partition()
     for record in ledger_of(samples):
         machine.apply_record(record)
-    again = restored(dict(machine.changes()), machine.folded_to)
+    again = restored(dict(machine.changes()), machine.applied_to)
     assert state_of(again) == state_of(machine)

@@ -94,7 +94,7 @@ def test_state_survives_a_serialization_round_trip(samples: list[Sample]) -> Non
     machine = partition()
     for record in ledger_of(samples):
         machine.apply_record(record)
-    again = restored(dict(machine.changes()), machine.folded_to)
+    again = restored(dict(machine.changes()), machine.applied_to)
     assert state_of(again) == state_of(machine)
 
 

@@ -126,14 +126,14 @@ def act(sandbox: Sandbox, world: World, scope: Any, depth: int = 0) -> None:
 def check_restores(sandbox: Sandbox) -> None:
     """A processor that is restored before every event has the same state and plans as one that never stops."""
     processor = sandbox._parts.processor
-    config = processor._partition._terms
+    config = processor._partition._config
     live, stored = Partition(0, config), dict[bytes, bytes | None]()
     for record in processor.records():
         stored.update(live.changes())
         restored = Partition(0, config)
         for key, value in stored.items():
             restored.restore(key, value)
-        restored.restored(live.folded_to)
+        restored.restored(live.applied_to)
         found = []
         for partition in (live, restored):
             partition.apply_record(record)

@@ -13,7 +13,7 @@ from tests.support.pipeline import MemoryPipeline
 
 from amends.producers import workflow
 from amends.producers.model.effects import Unwritten, Write
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.facts import StepEvent, WorkflowEvent
 from amends.schemas.serialization.codec import encode
 from amends.tools import AmendsError, LedgerUncertain, Rejected, compensable, reversible
@@ -22,24 +22,24 @@ from amends.tools import AmendsError, LedgerUncertain, Rejected, compensable, re
 @pytest.fixture(autouse=True)
 def answers_come_later(pipeline: MemoryPipeline, monkeypatch: pytest.MonkeyPatch) -> None:
     """As Kafka's do: not within the same step of the loop."""
-    tell = pipeline.echo
+    tell = pipeline.publish_status
 
-    async def write_async(fact: StepEvent | WorkflowEvent) -> Write:
-        written = pipeline.write(fact)
+    async def write_async(event: StepEvent | WorkflowEvent) -> Write:
+        written = pipeline.write(event)
         await asyncio.sleep(0)
         return written
 
-    def echo(status: WorkflowEcho, steps: int = 3) -> None:
+    def publish_status(status: StatusRecord, steps: int = 3) -> None:
         try:
             loop = asyncio.get_running_loop()
         except RuntimeError:
             return tell(status)
         if steps:
-            loop.call_soon(echo, status, steps - 1)
+            loop.call_soon(publish_status, status, steps - 1)
         return None if steps else tell(status)
 
     monkeypatch.setattr(pipeline, "write_async", write_async)
-    monkeypatch.setattr(pipeline, "echo", echo)
+    monkeypatch.setattr(pipeline, "publish_status", publish_status)
 
 
 def shipping(pipeline: MemoryPipeline, shipped: list[int]) -> Any:
@@ -209,7 +209,7 @@ def test_undo_to_rejects_a_name_whose_last_savepoint_is_unacknowledged(
 
 
 def test_a_pending_outcome_that_is_too_large_is_shrunk(pipeline: MemoryPipeline) -> None:
-    pipeline.fault = lambda fact: Unwritten("too large", too_large=True) if len(encode(fact)) > 100_000 else None
+    pipeline.fault = lambda event: Unwritten("too large", too_large=True) if len(encode(event)) > 100_000 else None
 
     @reversible("shop.render")
     async def render() -> str:

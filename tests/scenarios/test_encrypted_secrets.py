@@ -68,7 +68,7 @@ def posting(delete: Callable[[str], object]) -> Any:
 
 def all_that_is_kept(pipeline: MemoryPipeline) -> bytes:
     states = [value or b"" for _, value in pipeline.partition.changes()]
-    return b"".join([*map(encode, pipeline.all_facts()), *map(encode, pipeline.incidents.values()), *states])
+    return b"".join([*map(encode, pipeline.all_events()), *map(encode, pipeline.incidents.values()), *states])
 
 
 @pytest.mark.failure_case("C10")

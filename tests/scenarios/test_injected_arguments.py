@@ -54,7 +54,7 @@ def inputs(pipeline):
 
 
 def ledger(pipeline):
-    return b"".join(map(encode, pipeline.all_facts()))
+    return b"".join(map(encode, pipeline.all_events()))
 
 
 def resume(call):

@@ -22,7 +22,7 @@ from amends.schemas._record import replace
 from amends.schemas.attributes.undos import CALLBACK
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -109,7 +109,7 @@ def shred(name: str) -> None:
     pass
 
 
-def stored(events: Iterable[Fact], source: bytes = OWN, begin: int = 0) -> list[Record]:
+def stored(events: Iterable[LedgerEvent], source: bytes = OWN, begin: int = 0) -> list[Record]:
     """Return the events as a mirror that caught up in one go stores them: all with one append time."""
     headers = ("ce_source", source), ("ce_id", b"0123456789abcdef-1")
     return [
@@ -141,14 +141,14 @@ def leave_open(name: str, *items: str) -> None:
         scope.leave_open(lease="10s")
 
 
-def export(events: Iterable[Fact]) -> dict[str, ExportedRun]:
+def export(events: Iterable[LedgerEvent]) -> dict[str, ExportedRun]:
     records = stored(events, begin=500)
     runs = find_unfinished(lambda: records)
     assert find_unfinished(lambda: records, sweep_records=2) == runs
     return {run.workflow_id: run for run in runs}
 
 
-def until(events: Sequence[Fact], is_first_lost: Callable[[Fact], bool]) -> Sequence[Fact]:
+def until(events: Sequence[LedgerEvent], is_first_lost: Callable[[LedgerEvent], bool]) -> Sequence[LedgerEvent]:
     return events[: next(number for number, event in enumerate(events) if is_first_lost(event))]
 
 
@@ -160,20 +160,20 @@ def test_a_copy_that_lacks_the_first_records_is_refused_unless_it_keeps_their_of
     pipeline: MemoryPipeline, skipped: int
 ) -> None:
     succeed("a", "b", "c")
-    events = pipeline.all_facts()[skipped:]
+    events = pipeline.all_events()[skipped:]
     assert is_refused(stored(events))
     assert not is_refused(stored(events, begin=skipped))
 
 
 def test_one_workflow_after_a_repeated_batch_is_enough(pipeline: MemoryPipeline) -> None:
     succeed("a", "b", "c")
-    events = list(pipeline.all_facts())
+    events = list(pipeline.all_events())
     assert is_refused(stored([*events[:8], *events[2:]]))
 
 
 def test_after_sound_workflows_it_takes_three_moved_ones(pipeline: MemoryPipeline) -> None:
     succeed("a", "b", "c", "d")
-    events = list(pipeline.all_facts())
+    events = list(pipeline.all_events())
     del events[3]
     assert not is_refused(stored(until(events, lambda event: event.workflow_id == "d")))
     assert is_refused(stored(events))
@@ -181,10 +181,10 @@ def test_after_sound_workflows_it_takes_three_moved_ones(pipeline: MemoryPipelin
 
 def test_a_repeated_start_and_a_resume_after_retention_are_no_evidence(pipeline: MemoryPipeline) -> None:
     leave_open("a", "one")
-    resumed_at = pipeline.add(pipeline.all_facts()[0])
+    resumed_at = pipeline.add(pipeline.all_events()[0])
     with workflow("a", on_existing="resume"):
         reserve("two")
-    events = pipeline.all_facts()
+    events = pipeline.all_events()
     assert not is_refused(stored(events))
     assert not is_refused(stored(events[resumed_at:], begin=resumed_at))
 
@@ -192,7 +192,7 @@ def test_a_repeated_start_and_a_resume_after_retention_are_no_evidence(pipeline:
 @pytest.mark.parametrize("error", [-1, 1, 1_000])
 def test_a_producer_that_names_wrong_offsets_is_no_evidence(pipeline: MemoryPipeline, error: int) -> None:
     succeed("a", "b", "c", "d")
-    events = pipeline.all_facts()
+    events = pipeline.all_events()
     wrong = [e if e.workflow_offset < 0 else replace(e, workflow_offset=e.workflow_offset + error) for e in events]
     assert not is_refused(stored(wrong))
     assert not is_refused(stored(events[1:], THIRD_PARTY))  # even its step ids agree with the wrong offsets
@@ -203,7 +203,7 @@ def test_undos_show_that_the_workflows_of_a_third_party_producer_have_moved(pipe
     with pipeline.failing(reserve):
         reserve("w")
     pipeline.work(2)
-    assert is_refused(stored(pipeline.all_facts()[4:], b"/amends/compensators/c"))
+    assert is_refused(stored(pipeline.all_events()[4:], b"/amends/compensators/c"))
 
 
 def test_a_running_agent_stops_when_its_call_lands_before_its_start(
@@ -229,7 +229,7 @@ def test_finished_workflows_are_left_out_although_offsets_and_times_are_wrong(pi
         reserve("child")
     pipeline.work(60)
     leave_open("running", "first", "lost")
-    events = list(pipeline.all_facts())
+    events = list(pipeline.all_events())
     assert pipeline.phase("crashed").value == "COMPENSATED"
 
     for copy in (events, [*events[:7], *events[2:]]):
@@ -249,7 +249,7 @@ def test_an_interrupted_rollback_shows_which_undos_ran(pipeline: MemoryPipeline)
         reserve("one")
         reserve("two")
     pipeline.work(2)
-    events = pipeline.all_facts()
+    events = pipeline.all_events()
     last = [event for event in events if isinstance(event, UndoEvent) and event.status is UndoStatus.UNDONE][-1]
     run = export(until(events, lambda event: event is last or event == last))["w"]
     assert run.reason == "it was being rolled back"
@@ -257,19 +257,19 @@ def test_an_interrupted_rollback_shows_which_undos_ran(pipeline: MemoryPipeline)
 
     assert "w" in export(events)
     pipeline.rule(pipeline.end()[1], Decision.ACCEPT_LOSS)
-    assert not export(pipeline.all_facts())
+    assert not export(pipeline.all_events())
 
 
 def test_a_success_that_may_have_come_too_late_is_not_called_finished(pipeline: MemoryPipeline) -> None:
     succeed("a")
-    *events, success = pipeline.all_facts()
+    *events, success = pipeline.all_events()
     expiry = Timeout("a", TimeoutKind.HEARTBEAT, 0, 2, 2**60, workflow_offset=0)
     assert "may have expired first" in export([*events, expiry, success])["a"].reason
 
 
 def test_a_workflow_that_was_reopened_or_lost_its_start_is_listed(pipeline: MemoryPipeline) -> None:
     succeed("a", "b", "c")
-    events = list(pipeline.all_facts())
+    events = list(pipeline.all_events())
     late = StepEvent("b", "late", "p", 0, StepStatus.SUCCEEDED, "shop.reserve", workflow_offset=4)
     request = WorkflowEvent("b", 0, WorkflowStatus.ROLLBACK_REQUESTED, workflow_offset=4, writer=Party.PERSON)
     runs = export([*events[1:], request, late])
@@ -283,7 +283,7 @@ def test_a_child_is_listed_until_its_parents_have_succeeded(pipeline: MemoryPipe
         with workflow("middle"), workflow("child"):
             reserve("child")
         scope.leave_open(lease="10s")
-    events = pipeline.all_facts()
+    events = pipeline.all_events()
     runs = export(events)
     assert runs.keys() == {"top", "middle", "child"}
     assert runs["child"].calls[0].undo == "not_started"
@@ -294,7 +294,7 @@ def test_runs_of_one_id_are_judged_separately(pipeline: MemoryPipeline) -> None:
     succeed("a")
     pipeline.pass_by(2 * 3_600_000)
     leave_open("a", "again")
-    (call,) = export(pipeline.all_facts())["a"].calls
+    (call,) = export(pipeline.all_events())["a"].calls
     assert json.loads(call.input or b"") == {"item": "again"}
 
 
@@ -302,7 +302,7 @@ def test_a_duplicate_delivery_does_not_make_a_finished_job_look_unfinished(pipel
     succeed("a")
     with pytest.raises(AlreadyEnded), workflow("a", on_existing="retry"):
         reserve("again")
-    *finished, duplicate = pipeline.all_facts()
+    *finished, duplicate = pipeline.all_events()
     assert duplicate.status is WorkflowStatus.STARTED
     assert not export([*finished, duplicate])
     for late_or_unknown_ms in (duplicate.timestamp_ms + 2 * 3_600_000, 0):
@@ -314,12 +314,12 @@ def test_a_retry_that_has_only_started_is_listed(pipeline: MemoryPipeline) -> No
         reserve("first")
     pipeline.work(2)
     with workflow("w", on_existing="retry"):
-        assert export(pipeline.all_facts())["w"].reason == "it was running"
+        assert export(pipeline.all_events())["w"].reason == "it was running"
 
 
 def test_a_workflow_with_an_unreadable_record_is_listed(pipeline: MemoryPipeline) -> None:
     succeed("a")
-    records = [*stored(pipeline.all_facts()), Record("ledger", 0, 4, 1_000, b"a", b"not Avro", ())]
+    records = [*stored(pipeline.all_events()), Record("ledger", 0, 4, 1_000, b"a", b"not Avro", ())]
     assert "unreadable" in find_unfinished(lambda: records)[0].reason
 
 
@@ -345,7 +345,7 @@ def test_an_undo_that_a_relative_may_have_made_is_uncertain(pipeline: MemoryPipe
     with workflow("unrelated") as scope:
         order("order-18")
         scope.leave_open(lease="10s")
-    events = [e for e in pipeline.all_facts() if not (isinstance(e, WorkflowEvent) and e.relative_calls)]
+    events = [e for e in pipeline.all_events() if not (isinstance(e, WorkflowEvent) and e.relative_calls)]
     for copy in (events, [event for event in events if event.workflow_id != "canceller"]):
         runs = export(copy)
         assert runs["buyer"].calls[0].note == "a related workflow may have reverted it with shop.cancel"
@@ -359,7 +359,7 @@ def test_calls_that_a_reverted_call_covers_are_uncertain(pipeline: MemoryPipelin
         reserve("order-17")
         cancel("order-17")
         scope.leave_open(lease="10s")
-    events = pipeline.all_facts()
+    events = pipeline.all_events()
     assert undos(export(events)["w"]) == ["uncertain", "uncertain", "uncertain", "no_undo"]
     before = until(events, lambda event: isinstance(event, StepEvent) and event.tool_name == "shop.reserve")
     assert undos(export(before)["w"]) == ["not_started", "withheld"]
@@ -375,7 +375,7 @@ def test_a_decision_that_may_have_counted_at_the_source_is_shown(
     leave_open("w", "one")
     event = Resolution("w", decision, Party.PERSON, "ann", pipeline.steps("w")[0].step_id, 0, version=3)
     keys = Keys(tmp_path)
-    records = stored([*pipeline.all_facts(), keys.sign(event, 10**9)])  # copied long after it was signed
+    records = stored([*pipeline.all_events(), keys.sign(event, 10**9)])  # copied long after it was signed
     for keyring in (keys.keyring, None):
         (call,) = find_unfinished(lambda: records, keyring)[0].calls
         assert (call.undo, f"ann decided {decision}" in call.note) == (expected, True)
@@ -392,18 +392,18 @@ def test_without_its_start_a_run_has_no_due_undo_and_no_call_without_effect(pipe
 @pytest.mark.parametrize("items", [(), ("two",)])
 def test_a_resume_is_not_taken_for_the_start(pipeline: MemoryPipeline, items: tuple[str, ...]) -> None:
     leave_open("w", "one")
-    lost = len(pipeline.all_facts())
+    lost = len(pipeline.all_events())
     with contextlib.suppress(KeyError), workflow("w", on_existing="resume"):
         for item in items:
             reserve(item)
         raise KeyError
-    assert "calls may be missing" in export(pipeline.all_facts()[lost:])["w"].reason
+    assert "calls may be missing" in export(pipeline.all_events()[lost:])["w"].reason
 
 
 def test_only_a_timely_report_from_its_owner_shows_that_an_undo_was_not_sent(pipeline: MemoryPipeline) -> None:
     leave_open("w", "one")
     call = pipeline.steps("w")[0]
-    events = [*pipeline.all_facts(), undo_event(call, UndoStatus.STARTED)]
+    events = [*pipeline.all_events(), undo_event(call, UndoStatus.STARTED)]
     expiry = Timeout("w", TimeoutKind.UNDO, 0, 0, 2**60, 0, call.step_id, generation=0, undo_attempt=0)
     released = undo_event(call, UndoStatus.RELEASED)
     assert undos(export([*events, released])["w"]) == ["not_started"]
@@ -415,7 +415,12 @@ def test_an_undo_that_the_service_later_denied_is_not_done(pipeline: MemoryPipel
     leave_open("w", "one")
     call = pipeline.steps("w")[0]
     bounced = replace(undo_event(call, UndoStatus.FAILED), attributes={CALLBACK: "true"})
-    events = [*pipeline.all_facts(), undo_event(call, UndoStatus.STARTED), undo_event(call, UndoStatus.UNDONE), bounced]
+    events = [
+        *pipeline.all_events(),
+        undo_event(call, UndoStatus.STARTED),
+        undo_event(call, UndoStatus.UNDONE),
+        bounced,
+    ]
     assert undos(export(events)["w"]) == ["uncertain"]
 
 
@@ -424,7 +429,7 @@ def test_an_undo_that_amends_would_withhold_shows_why_even_before_a_rollback(pip
         copy_file("report")
         shred("report")
         scope.leave_open(lease="10s")
-    call = export(pipeline.all_facts())["w"].calls[0]
+    call = export(pipeline.all_events())["w"].calls[0]
     assert call.undo == "withheld"
     assert "may be the last copy, because shop.shred (call 2)" in call.note
 
@@ -434,7 +439,7 @@ def test_two_calls_that_returned_one_id_are_not_both_due(pipeline: MemoryPipelin
         find_or_create.options(call_id="first")("ann")
         find_or_create.options(call_id="second")("ann")
         scope.leave_open(lease="10s")
-    run = export(pipeline.all_facts())["w"]
+    run = export(pipeline.all_events())["w"]
     assert sorted(undos(run)) == ["not_started", "withheld"]
     assert any("same id" in call.note for call in run.calls)
 

@@ -36,7 +36,7 @@ def test_a_returned_payment_is_refunded_without_recording_its_client_secret(pipe
         assert "hunter2" in repr(charge(Client()))
     pipeline.work(10)
     assert refunded == ["pi_1"]
-    assert "hunter2" not in repr(pipeline.all_facts())
+    assert "hunter2" not in repr(pipeline.all_events())
 
 
 def circle():
@@ -70,5 +70,5 @@ def test_a_call_keeps_the_digest_that_earlier_releases_gave_it_and_is_not_repeat
     assert len(sent) == 1
     text = repr(Client())
     former = Opaque(f"{__name__}.Client", text, sha256(text.encode()).hexdigest())
-    started = next(fact for fact in pipeline.all_facts() if isinstance(fact, StepEvent))
+    started = next(event for event in pipeline.all_events() if isinstance(event, StepEvent))
     assert started.call_digest == call_digest(canonical_call("shop.send", {"client": former}))

@@ -20,7 +20,7 @@ from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.processors.output.status import build_status_record
 from amends.producers import workflow
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.tools import WorkflowTurned, compensable
 
 WHOLE, BACK = OperatorRequest("ann", "a bad prompt"), OperatorRequest("ann", "a bad prompt", "saved")
@@ -41,13 +41,13 @@ class Fleet:
         self.do = do
         pipeline.tools.add(do)
 
-    def rows(self) -> list[WorkflowEcho]:
-        ids = dict.fromkeys(fact.workflow_id for fact in self._whole.all_facts())
+    def rows(self) -> list[StatusRecord]:
+        ids = dict.fromkeys(event.workflow_id for event in self._whole.all_events())
         return [build_status_record(held, 0) for held in map(self._whole.partition.workflow, ids) if held is not None]
 
     def on_the_ledger(self) -> RollbackTarget:
         found = target_from_ledger(
-            "w", [LedgerEntry(offset, 0, fact) for offset, fact in enumerate(self._whole.all_facts())]
+            "w", [LedgerEntry(offset, 0, event) for offset, event in enumerate(self._whole.all_events())]
         )
         assert found is not None
         return found

@@ -21,7 +21,7 @@ BOTH = {**ORDER, "output:charge": "7"}
 
 
 def list_events(pipeline):
-    return [event for event in pipeline.facts("w") if isinstance(event, StepEvent | Resolution)]
+    return [event for event in pipeline.events("w") if isinstance(event, StepEvent | Resolution)]
 
 
 def read_names(pipeline):
@@ -89,7 +89,7 @@ def test_a_workflow_records_its_user_and_starts_with_any(pipeline, user, recorde
     with workflow("w", requested_by=user):
         declare_charge(lambda: CHARGE)("ORD-555")
 
-    assert pipeline.facts("w")[0].attributes.get("requested_by") == recorded
+    assert pipeline.events("w")[0].attributes.get("requested_by") == recorded
     assert read_names(pipeline) == BOTH
 
 

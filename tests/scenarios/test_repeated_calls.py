@@ -503,7 +503,7 @@ def marked_undone(told: Incident) -> Resolution:
 def test_a_decision_on_an_unknown_call_does_not_apply_to_a_later_accepted_resend(
     pipeline: MemoryPipeline,
 ) -> None:
-    """Seen by the simulation (seed 111051484): the order was made behind the ruling, and stayed."""
+    """Seen by the simulation (seed 111051484): the order was made after the decision, and stayed."""
     orders = Orders(pipeline)
     (told,) = pipeline.incidents.values()
     pipeline.add(ROLLBACK)

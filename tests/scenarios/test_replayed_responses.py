@@ -92,8 +92,8 @@ def test_an_operator_who_confirms_no_effect_gets_a_new_key(pipeline, bank):
     roll_back(pipeline)
     assert bank.refunds == []
     (incident,) = (each for each in pipeline.incidents.values() if each.kind == "undo_failed")
-    ruling = IncidentDecision(Decision.RETRY, "ann", "looked", no_effect=True)
-    for event in build_resolutions(incident, ruling, phase=None, entries=(), unread=(), now_ms=0):
+    incident_decision = IncidentDecision(Decision.RETRY, "ann", "looked", no_effect=True)
+    for event in build_resolutions(incident, incident_decision, phase=None, entries=(), unread=(), now_ms=0):
         pipeline.add(event)
     pipeline.work(10)
     assert (pipeline.end(), len(bank.refunds)) == (["COMPENSATED"], 1)

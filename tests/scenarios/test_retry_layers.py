@@ -113,7 +113,7 @@ def test_a_resumed_agent_retries_with_the_key_of_the_first_run(pipeline, first_r
     bank = Bank(pipeline, "lost", "works" if first_run == "retried" else "lost", "lost")
     if first_run == "still open":  # the process dies before it writes an outcome
         write = pipeline.write
-        pipeline.write = lambda fact: Acknowledged(1) if fact.status is StepStatus.UNKNOWN else write(fact)
+        pipeline.write = lambda event: Acknowledged(1) if event.status is StepStatus.UNKNOWN else write(event)
     with suppress(Killed), workflow("w"):
         with suppress(ConnectionError):
             (with_tenacity(bank.charge) if first_run == "retried" else bank.charge)(500)
@@ -168,11 +168,11 @@ def test_a_retry_gets_the_result_that_arrived_after_the_timeout(pipeline):
 def test_a_call_that_is_cancelled_while_its_success_is_written_is_not_made_twice(pipeline, monkeypatch):
     bank, cancelled = Bank(pipeline), []
 
-    async def write(fact):
-        if isinstance(fact, StepEvent) and fact.status is StepStatus.SUCCEEDED and not cancelled:
-            cancelled.append(fact)
+    async def write(event):
+        if isinstance(event, StepEvent) and event.status is StepStatus.SUCCEEDED and not cancelled:
+            cancelled.append(event)
             raise asyncio.CancelledError
-        return pipeline.write(fact)
+        return pipeline.write(event)
 
     async def agent():
         async with workflow("w"):

@@ -120,7 +120,7 @@ def booked(room: str, plan: str = "") -> object:
 
 def ended(processed: ProcessedRuntime) -> tuple[str, list[str]]:
     """Return the phase, and the calls that had an undo of their own."""
-    calls = {fact.step_id: fact.call_id for fact in processed.ledger.steps("w")}
+    calls = {event.step_id: event.call_id for event in processed.ledger.steps("w")}
     return processed.ledger.phase("w"), [calls[step_id] for step_id in processed.ledger.undone]
 
 

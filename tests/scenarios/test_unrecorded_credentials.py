@@ -20,6 +20,6 @@ def test_a_credential_in_an_errors_url_stays_out_of_the_ledger(pipeline, auth):
 
     with pytest.raises(httpx.HTTPStatusError, match=TOKEN), workflow("w"):
         send(auth)
-    recorded = repr(pipeline.all_facts())
+    recorded = repr(pipeline.all_events())
     assert "sms.example" in recorded
     assert TOKEN not in recorded

@@ -54,12 +54,12 @@ class Running:
 
 
 @contextlib.contextmanager
-def processor(kafka: KafkaSettings, *, refold: bool = False) -> Iterator[Running]:
+def processor(kafka: KafkaSettings, *, rebuild: bool = False) -> Iterator[Running]:
     """A processor whose application id is the topics' prefix. What ends it is raised at the end of the block."""
     settings = ProcessorSettings(application_id=kafka.topic_prefix)
-    check_start(kafka, refold=refold, application_id=settings.application_id)
+    check_start(kafka, rebuild=rebuild, application_id=settings.application_id)
     engine = TransactionalEngine(
-        kafka, settings, state_machine_factory(kafka, settings, WritableShards(kafka)), refold=refold
+        kafka, settings, state_machine_factory(kafka, settings, WritableShards(kafka)), rebuild=rebuild
     )
     raised: list[BaseException] = []
 

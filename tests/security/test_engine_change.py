@@ -71,7 +71,7 @@ def test_the_documented_acls_are_enough_to_change_the_engine_and_back(secured: S
             fail_a_workflow(agents, second)
             await_undone(second)
         rights.only(rights.of(TRANSACTIONS) + rights.to_change_to(TRANSACTIONS))
-        with processor(own, refold=True):
+        with processor(own, rebuild=True):
             fail_a_workflow(agents, third)
             await_undone(third)
 
@@ -101,7 +101,7 @@ def test_an_engine_change_without_one_of_its_acls_changes_nothing_and_names_it(
     try:
         with pytest.raises(RightMissingError) as raised:
             check_start(
-                kept.settings(AclRole.PROCESSOR), refold=True, engine=FAUST, application_id=kept.prefix,
+                kept.settings(AclRole.PROCESSOR), rebuild=True, engine=FAUST, application_id=kept.prefix,
             )  # fmt: skip
     finally:
         restore(kept.secured, AclRole.PROCESSOR, right)
@@ -113,7 +113,7 @@ def test_an_engine_change_without_one_of_its_acls_changes_nothing_and_names_it(
 
 @pytest.fixture(scope="module")
 def faust_alone(secured: SecuredBroker) -> Rights:
-    """The processor has what the engine faust needs, and nobody has folded the ledger."""
+    """The processor has what the engine faust needs, and nobody has applied the ledger."""
     return Rights(secured, prefix(), FAUST)
 
 
@@ -123,7 +123,7 @@ def test_the_faust_engine_without_a_changelog_acl_refuses_to_start_and_names_it(
     try:
         with pytest.raises(RightMissingError, match=f"{right.name}: Write") as raised:
             check_start(
-                faust_alone.settings(AclRole.PROCESSOR), refold=False, engine=FAUST, application_id=faust_alone.prefix
+                faust_alone.settings(AclRole.PROCESSOR), rebuild=False, engine=FAUST, application_id=faust_alone.prefix
             )
     finally:
         restore(faust_alone.secured, AclRole.PROCESSOR, right)

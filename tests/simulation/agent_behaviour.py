@@ -46,7 +46,7 @@ from amends.producers.model.effects import (
     Returned,
     WriteEvent,
 )
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.model.outcome import Call, failure
 from amends.producers.model.rollback_report import Story
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
@@ -161,7 +161,7 @@ class Agent:
 
     def _report_failure(self, error: AmendsError) -> AgentFlow:
         try:
-            self._ended((yield from fail_flow(self._scope.terms, error)))
+            self._ended((yield from fail_flow(self._scope.config, error)))
         except AmendsError as rejection:  # another agent owns the workflow; a real session ends in the same way
             self._ended(LeftOpen(str(rejection)))
 
@@ -208,16 +208,16 @@ class Agent:
         else:
             if script.resolves:
                 with suppress(LedgerUnavailable, LedgerUncertain):
-                    yield from resolve_flow(scope.terms, UNDONE_WITHIN_MS)
+                    yield from resolve_flow(scope.config, UNDONE_WITHIN_MS)
             self.transaction.end(is_committed=True)
             self._worker.reported_success_ms = self._pipeline.schedule.now_ms
             self._note_run()
             unanswered = scope.events.call_log.describe_unanswered(only_dropped=script.abandons)
             claim = succeed_flow(
-                scope.terms,
+                scope.config,
                 undo_abandoned=script.abandons,
                 is_prompt=True,
-                unanswered=unanswered if scope.terms.retry_within_ms else "",
+                unanswered=unanswered if scope.config.retry_within_ms else "",
                 replayed=scope.events.call_log.describe_replayed() if scope.status.is_resumed() else None,
             )
             self._ended((yield from claim if self._pipeline.mix.children_notify else _without_notifying_parent(claim)))
@@ -234,7 +234,7 @@ class Agent:
     def _pause(self) -> AgentFlow:
         self._scope.heartbeats.is_pausing = True
         if (status := (yield AwaitStatus())) is not None and (yield AwaitPendingWrites()):
-            event = heartbeat(self._scope.terms, status, self._process.name, self._pipeline.schedule.now_ms)
+            event = heartbeat(self._scope.config, status, self._process.name, self._pipeline.schedule.now_ms)
             yield WriteEvent(replace(event, lease_ms=PAUSE_MS, attributes={**event.attributes, PAUSED: "a question"}))
         self._ended(LeftOpen("paused"))
 
@@ -248,11 +248,11 @@ class Agent:
         scope, pipeline = self._scope, self._pipeline
         self.transaction.end(is_committed=False)
         if not keeps_calls_for_retry(scope, error, pipeline.mix.fail_on) or pipeline.happens(0.2):
-            return fail_flow(scope.terms, error)
+            return fail_flow(scope.config, error)
         if isinstance(error, pipeline.mix.fail_on):
             self._worker.has_given_up = True
         scope.heartbeats.is_pausing = True
-        return leave_for_retry_flow(scope.terms, failure(error, ()))
+        return leave_for_retry_flow(scope.config, failure(error, ()))
 
     def _open(self) -> AgentFlow:
         """Open the scope as a child, as an independent workflow, or as one that is declared detached."""
@@ -260,7 +260,7 @@ class Agent:
         if self._independence is not Independence.DECLARED or self._parent is None:
             yield from opening
             return
-        announced = yield from _declared_detached(announce_flow(self._scope.terms, self._parent), self._parent)
+        announced = yield from _declared_detached(announce_flow(self._scope.config, self._parent), self._parent)
         yield from _declared_detached(opening, self._parent, announced)
 
     def _begin(self, child: Child) -> AgentFlow:
@@ -276,7 +276,7 @@ class Agent:
 
     def _save(self, number: int) -> AgentFlow:
         try:
-            yield from savepoint_flow(self._scope.terms, f"s{number}")
+            yield from savepoint_flow(self._scope.config, f"s{number}")
             self._saved_ms[number] = self._pipeline.schedule.now_ms
         except WorkflowTurned:
             return  # the next call raises it again
@@ -309,7 +309,7 @@ class Agent:
         self._worker.rollback_offset = None
         for _ in range(WAITS_MAX):
             try:
-                report = yield from undo_to_flow(self._scope.terms, name, "changed its mind", UNDONE_WITHIN_MS)
+                report = yield from undo_to_flow(self._scope.config, name, "changed its mind", UNDONE_WITHIN_MS)
             except NotConfirmed:
                 continue
             except WorkflowTurned:
@@ -397,7 +397,7 @@ class Agent:
             call = self._call(tool, given, call_id, after)
             self.calling = (tool, given)
             try:
-                result = yield from call_flow(call, self._scope.terms)
+                result = yield from call_flow(call, self._scope.config)
             except WorkflowTurned:
                 raise
             except AmendsError as error:
@@ -438,7 +438,7 @@ class Agent:
         made_before = self._process.attempts_made()
         self.calling = (tool, given)
         try:
-            result = yield from call_flow(call, self._scope.terms)
+            result = yield from call_flow(call, self._scope.config)
         except WorkflowTurned:
             raise
         except AmendsError as error:
@@ -516,7 +516,7 @@ def _read_ending(how: Outcome | AmendsError) -> Ending | None:
         case AlreadyEnded(has_succeeded=True):
             return Ending.SUCCEEDED_BEFORE
         case Turned(standing=status):
-            return Ending.ROLLED_BACK if status.phase in TURNED_PHASES else Ending.LOST_WORK
+            return Ending.ROLLED_BACK if status.phase in ROLLBACK_PHASES else Ending.LOST_WORK
         case WorkflowTurned():
             return Ending.ROLLED_BACK
     return None
@@ -533,7 +533,7 @@ def _without_notifying_parent(flow: Generator[Any, Any, Outcome]) -> Generator[A
     """Report a child's success without notifying its parent, as a client in another language might."""
     effect = next(flow)
     while True:
-        notifies = isinstance(effect, WriteEvent | QueueEvent) and effect.fact.status is WorkflowStatus.CHILD_CLOSED
+        notifies = isinstance(effect, WriteEvent | QueueEvent) and effect.event.status is WorkflowStatus.CHILD_CLOSED
         answer = Acknowledged(0) if notifies else (yield effect)
         try:
             effect = flow.send(answer)
@@ -548,8 +548,8 @@ def _declared_detached(
     """Mark a flow's events as detached, as a client in another language might."""
     effect = next(flow)
     while True:
-        if isinstance(effect, WriteEvent) and isinstance(effect.fact, WorkflowEvent):
-            event = replace(effect.fact, detached=True)
+        if isinstance(effect, WriteEvent) and isinstance(effect.event, WorkflowEvent):
+            event = replace(effect.event, detached=True)
             if announced is not None and event.status is WorkflowStatus.STARTED:
                 event = replace(
                     event,

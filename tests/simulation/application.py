@@ -24,7 +24,7 @@ from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.producers.execution import clock
 from amends.producers.execution.task_lookup import _read_index
 from amends.producers.model.effects import Acknowledged, ReadClock, ReadHistory, ReadLastStatus, WriteEvent
-from amends.producers.model.error_messages import TURNED_PHASES
+from amends.producers.model.error_messages import ROLLBACK_PHASES
 from amends.producers.undoing.exchange import AwaitRecord
 from amends.producers.undoing.flow import Undoing, receipt_flow
 from amends.producers.undoing.receipts import Receipt
@@ -33,7 +33,7 @@ from amends.producers.undoing.work import Request, Work
 from amends.schemas.attributes.calls import UNDO_ABANDONED
 from amends.schemas.attributes.chats import THREAD
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import digest
 from amends.schemas.rules import undo_requests as rules
@@ -102,7 +102,7 @@ class Application:
 
     def __init__(self, pipeline: Pipeline, scripts: Sequence[Script], resume: Callable[[Script], None]) -> None:
         self.clicks: dict[str, Click] = {}  # by the `by` of their events
-        self.relied_on: list[tuple[WorkflowEcho, str, int]] = []  # a turn, the one that builds on it, and until when
+        self.relied_on: list[tuple[StatusRecord, str, int]] = []  # a turn, the one that builds on it, and until when
         self._pipeline = pipeline
         self._scripts = {script.workflow_id: script for script in scripts}
         self._resume = resume
@@ -135,7 +135,7 @@ class Application:
             if script.pauses and rng.random() < 0.6:
                 self._pipeline.schedule.after(rng.randint(0, 30), partial(self._resume, script))
         elif self._pipeline.mix.dying_callers:  # an earlier click would find the other turns running
-            if offer and task.phase not in TURNED_PHASES:
+            if offer and task.phase not in ROLLBACK_PHASES:
                 for after_ms in (1_900, 6_000, 14_000):
                     self._maybe(0.7, self._click, task, after_ms)
         elif task.phase is Phase.SUCCEEDED or (offer and task.phase is Phase.RUNNING):
@@ -149,14 +149,14 @@ class Application:
         else:  # a job can be undone while it runs
             self._maybe(0.3, self._click, task, rng.choice((0, 50, 200, 1_900)))
 
-    def _maybe(self, rate: float, flow: Callable[..., Flow[None]], task: WorkflowEcho, after_ms: int) -> None:
+    def _maybe(self, rate: float, flow: Callable[..., Flow[None]], task: StatusRecord, after_ms: int) -> None:
         if self._rng.random() < rate and len(self._clients) < CLIENTS_MAX:
             client = Client(self._pipeline, f"app-{len(self._clients)}")
             self._clients.append(client)
             after_ms += self._rng.randint(0, 30)
             self._pipeline.schedule.after(after_ms, partial(client.run, flow(client.name, task)))
 
-    def _click(self, name: str, task: WorkflowEcho) -> Flow[None]:
+    def _click(self, name: str, task: StatusRecord) -> Flow[None]:
         pipeline, rng, world = self._pipeline, self._rng, self._pipeline.world
         request = Request(
             task.workflow_id,
@@ -183,7 +183,7 @@ class Application:
             pipeline.diary.receipts.append(diary.Receipt(runs, click.began_ms, clock.wall_ms()))
         pipeline.schedule.log(name, f"is told: {click.receipt}")
 
-    def _send_message(self, name: str, task: WorkflowEcho) -> Flow[None]:
+    def _send_message(self, name: str, task: StatusRecord) -> Flow[None]:
         """Begin a turn as `protect` does: join the thread, withdraw an intent, and rely on what is not being undone."""
         if not (thread := self._pipeline.mix.thread):
             return
@@ -196,11 +196,11 @@ class Application:
             yield from _write(rules.build_request(found, rules.WITHDRAW, clock.wall_ms()))
             found = yield LookUp(task.workflow_id)
         yield AwaitRecord("", self._rng.choice((10, 500, 3_000)))
-        if found and found.phase not in TURNED_PHASES and found.workflow_offset == task.workflow_offset:
+        if found and found.phase not in ROLLBACK_PHASES and found.workflow_offset == task.workflow_offset:
             self.relied_on.append((found, name, clock.wall_ms()))
         yield from _write(WorkflowEvent(name, 0, WorkflowStatus.SUCCEEDED))
 
-    def _confirm_blindly(self, name: str, task: WorkflowEcho) -> Flow[None]:
+    def _confirm_blindly(self, name: str, task: StatusRecord) -> Flow[None]:
         """Act as a faulty client, which has every call checked and then confirms, whatever the offer says."""
         history = yield ReadHistory(task.workflow_offset, task.folded_to, task.workflow_id)
         checks = json.dumps({event.step_id: "" for _, event in history if isinstance(event, StepEvent)})

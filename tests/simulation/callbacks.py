@@ -18,7 +18,7 @@ from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.producers.callbacks.events import CallbackAnswer, build_callback_event
 from amends.producers.model.effects import Invoke
 from amends.schemas.commands import ResendCommand
-from amends.schemas.facts import Fact, StepEvent
+from amends.schemas.facts import LedgerEvent, StepEvent
 from amends.tools.answers import Absent, AlreadyUndone, NotUndone, Present, Undone
 from amends.tools.signing.callback_tokens import CallbackToken
 
@@ -115,7 +115,7 @@ class DeferredWork(Process):
         if event is not None:
             self._pipeline.write(self, event, self._retry_callback(event, tries))
 
-    def _retry_callback(self, event: Fact, tries: int) -> Callable[[StoredRecord | bool], None]:
+    def _retry_callback(self, event: LedgerEvent, tries: int) -> Callable[[StoredRecord | bool], None]:
         def on_written(what: StoredRecord | bool) -> None:
             if not isinstance(what, StoredRecord) and tries < TRIES_MAX:
                 self._pipeline.write(self, event, self._retry_callback(event, tries + 1))

@@ -23,7 +23,7 @@ from amends.compensators.core.effects import (
     Inconclusive,
     IsStillThere,
     IsUndone,
-    LedgerEvent,
+    LedgerEntry,
     NotBegun,
     NotDeployed,
     ProbeAnswer,
@@ -49,7 +49,7 @@ from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.tools.answers import Absent, Present
 from amends.tools.arguments.expressions import Resolved, resolve
 from amends.tools.definition.handlers import Role
-from amends.tools.step import step_from_facts
+from amends.tools.step import step_from_events
 
 RESET = Failure("ConnectionError", "reset")
 GONE = Failure("amends.StepGone", "the ledger no longer holds the step")
@@ -210,10 +210,10 @@ class CompensatorProcess(Process):
                 answer(schedule.now_ms)
             case effects.Claim() | effects.Renew() | effects.Settle():
                 schedule.after(pipeline.delay_ms(2), lambda: self._ask_registry(effect, answer), self)
-            case effects.Write(facts=facts):
-                self._write(facts, answer)
-            case effects.Send(facts=facts):
-                for event in facts:
+            case effects.Write(events=events):
+                self._write(events, answer)
+            case effects.Send(events=events):
+                for event in events:
                     self.pipeline.write(self, event, sent.expected())
                 answer(None)
             case effects.AwaitSent():
@@ -258,18 +258,18 @@ class CompensatorProcess(Process):
                 settle = registry.settle_now
                 answer(not lost and settle(effect.key, effect.attempt, effect.fence, effect.state, effect.closing))
 
-    def _write(self, facts: tuple[Any, ...], answer: Callable[[Any], None]) -> None:
+    def _write(self, events: tuple[Any, ...], answer: Callable[[Any], None]) -> None:
         results: dict[int, Written | Unwritten] = {}
 
         def on_written(number: int, what: StoredRecord | bool) -> None:
             results[number] = _written(what)
-            if len(results) == len(facts):
-                answer(tuple(results[n] for n in range(len(facts))))
+            if len(results) == len(events):
+                answer(tuple(results[n] for n in range(len(events))))
 
-        for number, event in enumerate(facts):
+        for number, event in enumerate(events):
             self.pipeline.write(self, event, partial(on_written, number))
 
-    def _read_back(self, command: Any, effect: effects.ReadBack) -> tuple[LedgerEvent, ...] | Unreadable:
+    def _read_back(self, command: Any, effect: effects.ReadBack) -> tuple[LedgerEntry, ...] | Unreadable:
         if self.pipeline.happens(self.pipeline.mix.write_refused / 2):
             return Unreadable("the ledger is out of reach")
         count = effect.to_offset - effect.from_offset + 1
@@ -280,7 +280,7 @@ class CompensatorProcess(Process):
             return Unreadable("what is to be read is gone")
         records = self.pipeline.broker.read(topic, self.lane.partition, effect.from_offset, count)
         key = command.workflow_id.encode()
-        found = [LedgerEvent(r.offset, decoded(r.value)) for r in records if r.key == key]  # type: ignore[arg-type]
+        found = [LedgerEntry(r.offset, decoded(r.value)) for r in records if r.key == key]  # type: ignore[arg-type]
         return tuple(found)
 
     # --- external services --------------------------------------------------------------------------------------------
@@ -408,10 +408,10 @@ class CompensatorProcess(Process):
         whole = self.pipeline.broker.whole(
             ledger, self.lane.partition
         )  # the service still knows requests whose records have expired
-        facts = (decoded(r.value) for r in whole[entry.started_offset :])
+        events = (decoded(r.value) for r in whole[entry.started_offset :])
         return {
             event.owner
-            for event in facts
+            for event in events
             if isinstance(event, UndoEvent)
             and (event.step_id, event.generation) == (entry.step_id, entry.generation)
             and event.error is not None
@@ -489,7 +489,7 @@ class CompensatorProcess(Process):
         started = self._started(entry.started_offset)
         outcome = self._event_at(entry.outcome_offset) if entry.outcome_offset >= 0 else None
         assert outcome is None or isinstance(outcome, StepEvent | Resolution)
-        step = step_from_facts(started, outcome, key="")
+        step = step_from_events(started, outcome, key="")
         tool = pipeline.tools[entry.tool_name]
         if tool.kind.recreates:  # no restore brings the old id back
             was_deleted = pipeline.world.happened(forward_key(entry.step_id), pipeline.schedule.now_ms) is not None

@@ -130,7 +130,7 @@ class Diary:
     open_at_rest: list[Incident] = field(default_factory=list)
     open_at_end: list[Incident] = field(default_factory=list)
     changed_by_compaction: list[Incident] = field(default_factory=list)  # a restarted console lost or gained them
-    turned_ms: dict[RunId, int] = field(default_factory=dict)  # when the console first showed each run's rollback
+    rollback_ms: dict[RunId, int] = field(default_factory=dict)  # when the console first showed each run's rollback
     waiting_ms: dict[str, int] = field(default_factory=dict)  # by step, when it first showed its undo as waiting
     commit_reported_ms: dict[str, int] = field(default_factory=dict)  # by call key, when Kafka last got such a report
     shown_at_rest: dict[RunId, Shown] = field(default_factory=dict)

@@ -15,7 +15,7 @@ CLOSED = (Phase.COMPENSATED, Phase.CLOSED_WITH_LOSS, Phase.SUCCEEDED)
 GONE = "start_gone"
 
 
-def unrecoverable_runs(case: Case, owner: Partition, terms: PartitionConfig, workflow_ids: Iterable[str]) -> set[int]:
+def unrecoverable_runs(case: Case, owner: Partition, config: PartitionConfig, workflow_ids: Iterable[str]) -> set[int]:
     """Return the start offsets of the runs that the processor cannot reconstruct after records have expired.
 
     The checker reads the whole ledger, so it disagrees with the processor about four kinds of run:
@@ -34,7 +34,7 @@ def unrecoverable_runs(case: Case, owner: Partition, terms: PartitionConfig, wor
     for workflow_id in workflow_ids:
         replayed = case.runs(workflow_id)
         slots = owner._slots
-        held = [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.parked is None]
+        held = [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.pending_replay is None]
         begun = [w.header for w in held if w.header.phase is not Phase.NONE]
         begun += [w.header for w in replayed if w.header.started_offset not in case.begun]  # possibly evicted by now
         lost = {
@@ -47,7 +47,7 @@ def unrecoverable_runs(case: Case, owner: Partition, terms: PartitionConfig, wor
         replayed = [workflow for workflow in replayed if workflow.header.started_offset not in refused]
         for workflow in replayed:
             at, at_ms = workflow.header.started_offset, workflow.header.started_at_ms
-            had_closed = at in lost and _had_closed(case, terms, workflow_id, at)
+            had_closed = at in lost and _had_closed(case, config, workflow_id, at)
             earlier = [w.header.phase in CLOSED for w in replayed if w.header.started_offset < at]
             is_begun = any(header.started_offset == at for header in begun)
             resumed = [h for h in begun if h.started_offset < at and h.phase in CLOSED and h.closed_at_ms > at_ms]
@@ -59,8 +59,8 @@ def unrecoverable_runs(case: Case, owner: Partition, terms: PartitionConfig, wor
     return found
 
 
-def _had_closed(case: Case, terms: PartitionConfig, workflow_id: str, started_offset: int) -> bool:
-    machine = Partition(case.number, terms)
+def _had_closed(case: Case, config: PartitionConfig, workflow_id: str, started_offset: int) -> bool:
+    machine = Partition(case.number, config)
     for record in case.ledger:
         apply_with_replays(machine, record, case.ledger, 0)
         if record.key == workflow_id.encode() and any(

@@ -29,7 +29,7 @@ class Transaction:
         self._rows: list[tuple[str, str, Callable[[bool], None]]] = []
 
     def has_row(self, tool: Tool) -> bool:
-        is_used = self._pipeline.mix.has_transactions and self._scope.terms.retry_within_ms
+        is_used = self._pipeline.mix.has_transactions and self._scope.config.retry_within_ms
         return bool(is_used) and tool.kind.call is KEY and tool.kind.key_ttl_ms is None
 
     def write_row(self, tool: Tool, step_id: str) -> None:

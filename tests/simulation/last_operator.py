@@ -26,7 +26,7 @@ from amends.console.views.steps import LedgerEntry
 from amends.processors.aggregate.safeguards.reliance import list_kept_with
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas.commands import Incident, IncidentState, Phase
-from amends.schemas.facts import Decision, Fact
+from amends.schemas.facts import Decision, LedgerEvent
 from amends.schemas.keys import breaker_reset_key, forward_key
 from amends.schemas.rules.incident_decisions import ACKNOWLEDGED, decision_names
 from amends.schemas.rules.interrupted_turns import is_interrupted
@@ -163,7 +163,7 @@ class LastOperator(Process):
                 pipeline.schedule.log(self.name, f"reverts {effect} by hand")
                 pipeline.world.undo_by_hand(pipeline.tools[effect.tool], effect, self.name, pipeline.schedule.now_ms)
 
-    def _build(self, incident: Incident, decision: Decision) -> list[Fact]:
+    def _build(self, incident: Incident, decision: Decision) -> list[LedgerEvent]:
         pipeline = self._pipeline
         records = pipeline.broker.read(pipeline.topics.ledger, pipeline.partition_of(incident.workflow_id))
         own = (each for each in records if each.key == incident.workflow_id.encode())
@@ -178,7 +178,7 @@ class LastOperator(Process):
             pipeline.schedule.log(self.name, f"may not decide {decision}: {refusal}")
             return []
 
-    def _write(self, event: Fact) -> None:
+    def _write(self, event: LedgerEvent) -> None:
         self._pipeline.write(self, event, lambda result: None)
 
 
@@ -190,7 +190,7 @@ def list_effects_kept_with(pipeline: Pipeline, incident: Incident) -> list[Appli
     if not pipeline.mix.finishes_calls:  # its runs have older rules
         return []
     number = pipeline.partition_of(incident.workflow_id)
-    case = Case(pipeline.broker.whole(pipeline.topics.ledger, number), pipeline.terms, set(), number)
+    case = Case(pipeline.broker.whole(pipeline.topics.ledger, number), pipeline.config, set(), number)
     runs = (each for each in case.runs(incident.workflow_id) if each.header.started_offset == incident.workflow_offset)
     references = set()
     for run in runs:

@@ -33,7 +33,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -63,11 +63,11 @@ class Seen:
 
     offset: int
     at_ms: int
-    event: Fact
+    event: LedgerEvent
     header: Header
 
 
-def _names_another(event: Fact, epoch: int) -> TypeGuard[WorkflowEvent | Timeout]:
+def _names_another(event: LedgerEvent, epoch: int) -> TypeGuard[WorkflowEvent | Timeout]:
     """Whether a rollback trigger names an epoch other than `epoch`."""
     if isinstance(event, Timeout):
         return event.epoch != epoch
@@ -79,21 +79,21 @@ def _names_another(event: Fact, epoch: int) -> TypeGuard[WorkflowEvent | Timeout
 def runs_of(machine: Partition, workflow_id: str) -> list[Workflow]:
     """Return a partition's runs of a workflow id, oldest first."""
     slots = machine._slots
-    held = [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.parked is None]
+    held = [slots.hot(slot) for slot in slots.of(workflow_id.encode()) if slot.pending_replay is None]
     return [workflow for workflow in held if workflow.header.started_offset != NOWHERE]
 
 
 def apply_with_replays(machine: Partition, record: StoredRecord, ledger: list[StoredRecord], start: int) -> None:
     """Apply a record, and serve the replays that it needs. Records of `ledger` before `start` count as expired."""
     machine.apply_record(record)
-    while (replay := machine.refolding()) is not None:  # for an evicted workflow or child
+    while (replay := machine.next_replay()) is not None:  # for an evicted workflow or child
         if replay.from_ms is not None:
             at = (r.offset for r in ledger[start:] if r.appended_at_ms >= replay.from_ms)
             replay.located(next(at, len(ledger)))
         replay.begins_at(start)
         for each in ledger[replay.from_offset : replay.to_offset + 1]:
             replay.take(each)
-        machine.refolded(replay)
+        machine.finish_replay(replay)
 
 
 class Case:
@@ -104,10 +104,10 @@ class Case:
     """
 
     def __init__(
-        self, ledger: list[StoredRecord], terms: PartitionConfig, reached: Set[tuple[str, str]], number: int = 0
+        self, ledger: list[StoredRecord], config: PartitionConfig, reached: Set[tuple[str, str]], number: int = 0
     ) -> None:
         self.number = number
-        self.machine = Partition(number, terms)
+        self.machine = Partition(number, config)
         self.steps: dict[str, str] = {}  # forward key -> step
         self.workflow_ids: dict[str, str] = {}  # by step
         self.started: dict[str, int] = {}  # step -> offset of its first STARTED
@@ -181,7 +181,7 @@ class Case:
 
     def _apply(self, record: StoredRecord) -> None:
         apply_with_replays(self.machine, record, self._ledger, 0)
-        event: Fact = decoded(record.value)  # type: ignore[assignment]
+        event: LedgerEvent = decoded(record.value)  # type: ignore[assignment]
         workflow_id = (record.key or b"").decode()
         if isinstance(event, StepEvent):
             self._take_step(workflow_id, event, record.offset)
@@ -202,7 +202,7 @@ class Case:
             self._take_workflow(workflow_id, event, record.offset)
         slots = self.machine._slots
         for slot in slots.of(record.key or b""):
-            if slot.parked is None:
+            if slot.pending_replay is None:
                 workflow = slots.hot(slot)
                 if workflow.header.applied_to == record.offset and workflow.header.started_offset != NOWHERE:
                     self._record_state(workflow, event, record.offset)
@@ -304,7 +304,7 @@ class Case:
                 self._named[step_id].add(named)
                 self.positions[step_id] = offset
 
-    def _record_state(self, workflow: Workflow, event: Fact, offset: int) -> None:
+    def _record_state(self, workflow: Workflow, event: LedgerEvent, offset: int) -> None:
         header = workflow.header
         if header.started_offset == offset:
             self.begun.add(offset)

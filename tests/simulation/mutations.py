@@ -10,7 +10,7 @@ import pytest
 from tests.simulation import agent_behaviour, compensators, pipeline
 
 from amends.compensators.core import compare_and_restore, execute_command, ownership, undo_attempt
-from amends.compensators.core import reconciliation as ladder
+from amends.compensators.core import reconciliation as compensator_reconciliation
 from amends.compensators.core.effects import MatchesAfterImage
 from amends.compensators.core.ownership import Lost, Owned, Released
 from amends.processors.aggregate import (
@@ -202,7 +202,7 @@ def incidents_are_sent_before_their_checkpoint(patch: pytest.MonkeyPatch) -> Non
 
 def compensators_ignore_the_clock(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(undo_attempt, "half_lease_elapsed", lambda *given: False)
-    patch.setattr(ladder, "half_lease_elapsed", lambda *given: False)
+    patch.setattr(compensator_reconciliation, "half_lease_elapsed", lambda *given: False)
 
 
 def agents_have_no_fence(patch: pytest.MonkeyPatch) -> None:

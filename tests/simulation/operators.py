@@ -16,7 +16,7 @@ from amends.console.decisions.rollback import UNDOABLE, OperatorRequest, build_r
 from amends.console.views.read_model import LatestByKey, WorkflowFilter
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas.attributes.decisions import DESTROYED_NOTHING
-from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, StatusRecord
 from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import forward_key
 from amends.schemas.payload.codec import encode_payload
@@ -231,7 +231,7 @@ class BulkRollbackOperator(Process):
             self._pipeline.schedule.after(self._rng.choice((200, 3_000, 12_000, 30_000)), self._roll_back_all, self)
 
     def _roll_back_all(self) -> None:
-        pipeline, table = self._pipeline, LatestByKey(WorkflowEcho)
+        pipeline, table = self._pipeline, LatestByKey(StatusRecord)
         for number in range(pipeline.mix.partitions):
             for record in pipeline.broker.read(pipeline.topics.workflows, number):
                 table.apply_record(record)

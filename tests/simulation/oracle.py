@@ -645,7 +645,7 @@ class Oracle:
         """Whether its agent made this call after another party's rollback had begun, and then stopped."""
         sent = self._sent(effect)
         is_last = not any(each.worker is sent.worker and each.at_ms > sent.at_ms for each in self._diary.sent.values())
-        is_late = sent.at_ms + CLOCK_ERROR_MS >= self._diary.turned_ms.get(sent.run, math.inf)
+        is_late = sent.at_ms + CLOCK_ERROR_MS >= self._diary.rollback_ms.get(sent.run, math.inf)
         is_unconfirmed = sent.worker.ending is None and sent.worker.may_have_succeeded
         has_stopped = sent.worker.ending is Ending.ROLLED_BACK or is_unconfirmed or sent.worker.has_left_open
         return is_last and is_late and has_stopped
@@ -721,7 +721,7 @@ class Oracle:
         kinds = ("start_gone", "child_gone", "stray") if self._setup.ledger_expires else ()
         expired = (each for each in self._diary.incidents if each.kind in kinds)
         offsets = {each.workflow_offset for each in expired if each.workflow_id == run[0]}
-        # A stray event names no run. A repeated start may have begun an empty run, which a rebuild then forgets.
+        # An orphan event names no run. A repeated start may have begun an empty run, which a rebuild then forgets.
         is_concerned = offsets & {run[1], -1} or (offsets and not self._effects.get(run))
         return Limit.EXPIRED if is_concerned else None
 

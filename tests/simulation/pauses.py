@@ -24,7 +24,7 @@ class PausingOperator(Process):
         super().__init__("person", "dave")
         self._pipeline = pipeline
         self._rng = rng
-        self._lane = min(pipeline.terms.lanes)
+        self._lane = min(pipeline.config.lanes)
         self._decision_fields = {"by": "dave", "reason": "an outage", "now_ms": 0}
         self._delayed = 0
 

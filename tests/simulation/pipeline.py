@@ -17,7 +17,7 @@ from amends.compensators.core.idempotency_registry import MemoryRegistry
 from amends.processors.engines.in_memory.engine import MemoryBroker, StoredRecord
 from amends.processors.model.config import PartitionConfig
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
-from amends.schemas.facts import Fact, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, Resolution, StepEvent, Timeout, UndoEvent, WorkflowEvent
 from amends.schemas.keys import partition_for
 from amends.schemas.topics import Topics
 
@@ -69,14 +69,14 @@ class Pipeline:
         self.fault_counter = fault_counter
         self.rng = rng
         self.topics = Topics(lanes=("default",))
-        self.terms = PartitionConfig(
+        self.config = PartitionConfig(
             self.topics,
             frozenset({"default"}),
             command_repeat_ms=REPEAT_MS,
             grace_ms=mix.grace_ms,
             held_longer_ms=mix.held_longer_ms,
             carry_after_ms=mix.retention_ms // 4 or None,
-            carry_again_ms=SNAPSHOT_AGAIN_MS,
+            snapshot_again_ms=SNAPSHOT_AGAIN_MS,
             partitions=mix.partitions,
             status_shards=mix.status_shards,
             **mix.budgets,
@@ -119,7 +119,7 @@ class Pipeline:
             return self.rng.choice((self.rng.randint(20, 400), self.rng.randint(200, 2_500)))
         return self.rng.randint(1, high_ms) if self.mix.slow else 1
 
-    def _repeat(self, key: bytes, data: bytes, event: Fact) -> None:
+    def _repeat(self, key: bytes, data: bytes, event: LedgerEvent) -> None:
         wait_ms = self.outage_until_ms - self.schedule.now_ms
         if wait_ms > 0:  # the ledger is unavailable
             self.schedule.after(wait_ms + self.delay_ms(), lambda: self._repeat(key, data, event))
@@ -139,7 +139,7 @@ class Pipeline:
             return self.rng.randint(1, LANDS_MAX_MS)
         return min(self.delay_ms(), LANDS_MAX_MS)
 
-    def write(self, process: Process, event: Fact, on_written: Callable[[StoredRecord | bool], None]) -> None:
+    def write(self, process: Process, event: LedgerEvent, on_written: Callable[[StoredRecord | bool], None]) -> None:
         """Append an event to the ledger, and call back with the result.
 
         The result is the record, True if the write certainly failed, or False if its outcome is unknown. A process's
@@ -178,7 +178,7 @@ class Pipeline:
             schedule.after(answer_ms, lambda: on_written(False), process)
 
 
-def describe(event: Fact) -> str:
+def describe(event: LedgerEvent) -> str:
     """Format an event for the timeline."""
     match event:
         case StepEvent():

@@ -17,7 +17,16 @@ from amends.processors.model.step_queries import find_open_incident
 from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
-from amends.schemas.facts import Fact, Party, StepEvent, StepStatus, Timeout, TimeoutKind, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import (
+    LedgerEvent,
+    Party,
+    StepEvent,
+    StepStatus,
+    Timeout,
+    TimeoutKind,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.policy import FailedBy, PastPivot
 
 ACTIVE = (Phase.RUNNING, Phase.FINISHING)
@@ -40,7 +49,7 @@ def check_policies(case: Case, workflow_ids: Iterable[str]) -> list[Violation]:
     return violations
 
 
-def _makes_progress(before: Header, event: Fact) -> bool:
+def _makes_progress(before: Header, event: LedgerEvent) -> bool:
     """Whether the event shows an agent making progress in the workflow's current epoch."""
     statuses = (WorkflowStatus.SAVEPOINT, WorkflowStatus.SUCCEEDED, WorkflowStatus.CHILD_STARTED)
     if isinstance(event, WorkflowEvent) and (event.status not in statuses or QUEUED_BY in event.attributes):

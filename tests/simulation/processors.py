@@ -38,7 +38,7 @@ class ProcessorProcess(Process):
         self.engine = MemoryEngine(
             pipeline.broker,
             pipeline.topics,
-            lambda partition: Partition(partition, pipeline.terms, self._new_storage()),
+            lambda partition: Partition(partition, pipeline.config, self._new_storage()),
             self.now_ms,
             group=GROUP,
         )
@@ -95,16 +95,16 @@ class ProcessorProcess(Process):
         while engine.holds(self.number):
             yield "apply"
             try:
-                folded = engine.fold_next(self.number)
+                applied = engine.apply_next(self.number)
             except LedgerHoleError:
                 if not self._is_fenced_off():
                     raise
                 engine.lose(self.number)  # this zombie was paused for longer than the retention
                 return
-            busy = folded
-            if folded and pipeline.happens(0.3):
+            busy = applied
+            if applied and pipeline.happens(0.3):
                 continue  # apply several events before sending anything
-            if not folded:
+            if not applied:
                 engine.tick(self.number)
             while True:
                 yield "send"
@@ -116,7 +116,7 @@ class ProcessorProcess(Process):
                     pipeline.schedule.log(self.name, f"sends to {sent.topic} {sent.offset}")
                 if pipeline.happens(pipeline.mix.duplicate):
                     self._again(sent)
-            if not folded or pipeline.happens(0.3):
+            if not applied or pipeline.happens(0.3):
                 yield "checkpoint"
                 engine.checkpoint(self.number)
             if not busy and self._has_read_all():

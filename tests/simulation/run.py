@@ -87,7 +87,7 @@ from amends.producers.execution import clock
 from amends.producers.flows.child_workflows import ParentReference
 from amends.producers.flows.lifecycle import Succeeded
 from amends.producers.model.effects import Instant
-from amends.schemas.facts import Carry, Timeout, TimeoutKind, UndoEvent, UndoStatus
+from amends.schemas.facts import Snapshot, Timeout, TimeoutKind, UndoEvent, UndoStatus
 from amends.schemas.rules.jobs import JOB_REMEMBERED_MS, PLAIN_REMEMBERED_MS
 
 FAULT_PERIOD_MS = 40_000
@@ -621,7 +621,7 @@ class Run:
         start, records = broker.start(ledger, partition), broker.whole(ledger, partition)
         truncated = {record.key for record in records if record.offset < start}
         events = [(record, decoded(record.value)) for record in records if record.key in truncated and record.value]
-        snapshots = [(record.key, event) for record, event in events if isinstance(event, Carry)]
+        snapshots = [(record.key, event) for record, event in events if isinstance(event, Snapshot)]
         included = {key: each.folded_to for key, each in snapshots if each.workflow_offset < start}
         for record, event in events:
             is_failure = isinstance(event, UndoEvent) and event.status in (UndoStatus.FAILED, UndoStatus.UNKNOWN)
@@ -785,7 +785,7 @@ class Run:
             return False
         end = self.pipeline.broker.end
         ledger = self.pipeline.topics.ledger
-        return all(s.owner.partition().folded_to == end(ledger, s.number) - 1 for s in self.groups)
+        return all(s.owner.partition().applied_to == end(ledger, s.number) - 1 for s in self.groups)
 
     # --- the two judges -----------------------------------------------------------------------------------------------
 
@@ -803,7 +803,7 @@ class Run:
         diary.open_at_end = read_open_incidents(pipeline)
         diary.incidents = [decoded(it.value) for it in pipeline.list_records(pipeline.topics.incidents) if it.value]
         diary.shown = read_statuses(pipeline)
-        diary.turned_ms = read_rollback_times(pipeline)
+        diary.rollback_ms = read_rollback_times(pipeline)
         diary.waiting_ms = read_waiting_times(pipeline)
         diary.commit_reported_ms = read_commit_report_times(pipeline)
         jobs = frozenset(script.workflow_id for script in self.scenario.scripts if mix.retries_jobs)
@@ -826,7 +826,7 @@ class Run:
     def _read_ledger(self) -> list[Case]:
         pipeline = self.pipeline
         ledgers = (pipeline.broker.whole(pipeline.topics.ledger, group.number) for group in self.groups)
-        return [Case(ledger, pipeline.terms, pipeline.world.reached, number) for number, ledger in enumerate(ledgers)]
+        return [Case(ledger, pipeline.config, pipeline.world.reached, number) for number, ledger in enumerate(ledgers)]
 
     def _replay_ledger(self, cases: list[Case], rest: bool) -> list[Violation]:
         """Check the rules that the books do not show, such as the order of undos, policies and stored state."""
@@ -841,7 +841,7 @@ class Run:
         if mix.retention_ms and rest:
             for group, case, partition_knowledge in zip(self.groups, cases, knowledge_by_id, strict=True):
                 case.unrecoverable_runs = unrecoverable_runs(
-                    case, group.owner.partition(), pipeline.terms, partition_knowledge
+                    case, group.owner.partition(), pipeline.config, partition_knowledge
                 )
         violations = check_guarantees(pipeline.world, cases, knowledge_by_id, keeps_a1=mix.keeps_a1)
         violations.extend(check_child_workflows(pipeline.world, cases, pipeline.partition_of))
@@ -856,13 +856,13 @@ class Run:
             if not (mix.ack_lost or mix.write_refused or pipeline.had_uneven_outage):  # these can lose heartbeats
                 violations.extend(check_live_agents(case, partition_knowledge))
             if "processor" not in mix.roles and not mix.rebalances and not mix.rebuilds:
-                violations.extend(check_concurrency_limits(case, pipeline.terms))
+                violations.extend(check_concurrency_limits(case, pipeline.config))
             if rest:
                 gone = bool(mix.retention_ms)
                 violations.extend(check_processor_state(case, group.owner.partition(), partition_knowledge, gone=gone))
             if mix.retention_ms:
                 start = pipeline.broker.start(pipeline.topics.ledger, group.number)
-                violations.extend(check_replay_after_expiry(case, start, pipeline.terms, partition_knowledge))
+                violations.extend(check_replay_after_expiry(case, start, pipeline.config, partition_knowledge))
         undos = UndoChecker(pipeline, cases, self.application, self.scenario.scripts)
         violations.extend(undos.violations())
         if rest:

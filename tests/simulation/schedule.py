@@ -150,7 +150,7 @@ def described(effect: object) -> str:
     """Format an I/O request for the timeline."""
     if isinstance(effect, str):
         return effect
-    found = getattr(effect, "fact", None) or getattr(effect, "facts", None) or ()
-    facts = found if isinstance(found, tuple) else (found,)
-    words = [str(getattr(event, "status", None) or getattr(event, "decision", "")) for event in facts]
+    found = getattr(effect, "event", None) or getattr(effect, "events", None) or ()
+    events = found if isinstance(found, tuple) else (found,)
+    words = [str(getattr(event, "status", None) or getattr(event, "decision", "")) for event in events]
     return f"{type(effect).__name__}({', '.join(words)})" if words else type(effect).__name__

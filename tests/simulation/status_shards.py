@@ -17,7 +17,7 @@ from amends.producers.model.followers import Follower, Followers, is_answered
 from amends.producers.model.ledger import Listener
 from amends.schemas.attributes.calls import RESOLVE
 from amends.schemas.attributes.workflows import STATUS_SHARD
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.status_shards import GUEST, shard_named
 
@@ -68,7 +68,7 @@ class ShardReader:
 
     def _receive(self, record: StoredRecord) -> None:
         key, status = record.key or b"", decoded(record.value)
-        assert isinstance(status, WorkflowEcho)
+        assert isinstance(status, StatusRecord)
         if record.topic == self._pipeline.topics.status:
             self._followers.heard_on_shard(key, status.folded_to, self._now_s(), is_guest=GUEST in dict(record.headers))
         for follower in self._followers.by_key.get(key, ()):
@@ -107,7 +107,7 @@ def check_status_shards(pipeline: Pipeline) -> list[Violation]:
         ledger = broker.whole(topics.ledger, partition)
         for record in broker.read(topics.workflows, partition):
             status = None if record.value is None else decoded(record.value)
-            if not isinstance(status, WorkflowEcho) or record.key != status.workflow_id.encode():
+            if not isinstance(status, StatusRecord) or record.key != status.workflow_id.encode():
                 continue
             start = decoded(ledger[status.workflow_offset].value)
             shard = shard_named(start) if isinstance(start, WorkflowEvent) else None

@@ -94,14 +94,14 @@ class ActionBench:
 
     def stop_processor(self):
         """Keep publishing the present incidents and statuses, as Kafka does while no processor runs."""
-        ids = {fact.workflow_id for fact in self.pipeline.all_facts()}
+        ids = {event.workflow_id for event in self.pipeline.all_events()}
         self._frozen = dict(self.pipeline.incidents), {each: self.status(each) for each in ids}
 
     def start_processor(self):
         self._frozen = None
 
     def decisions(self):
-        return [fact for fact in self.pipeline.all_facts() if getattr(fact, "writer", "") == "person"]
+        return [event for event in self.pipeline.all_events() if getattr(event, "writer", "") == "person"]
 
     # --- State ------------------------------------------------------------------------------------------------------
 
@@ -129,12 +129,12 @@ class ActionBench:
         return None if found is None else build_status_record(found, self.pipeline.now_ms)
 
     def statuses(self, wanted):
-        ids = {fact.workflow_id for fact in self.pipeline.all_facts()} - {""}
+        ids = {event.workflow_id for event in self.pipeline.all_events()} - {""}
         return list(filter(None, map(self.status, ids)))
 
     def names(self, kind):
         field = {"tool": "tool_name", "agent": "agent_id"}.get(kind, "")
-        return [getattr(fact, field, "") for fact in self.pipeline.all_facts()]
+        return [getattr(event, field, "") for event in self.pipeline.all_events()]
 
     def dead_letter(self, dead_letter_id):
         return None
@@ -165,8 +165,8 @@ class ActionBench:
         pipeline = self.pipeline
         if event.workflow_id:
             return pipeline.add(event)
-        entry = Entry(len(pipeline._facts), pipeline.now_ms, destinations(event, 1)[0][0], encode(event))
-        pipeline._facts.append(event)
+        entry = Entry(len(pipeline._events), pipeline.now_ms, destinations(event, 1)[0][0], encode(event))
+        pipeline._events.append(event)
         pipeline._entries.append(entry)
         pipeline.partition.apply_record(entry)
         pipeline._send(pipeline.now_ms)

@@ -21,7 +21,7 @@ from amends.compensators.core.effects import (
     Comparison,
     Effect,
     IsUndone,
-    LedgerEvent,
+    LedgerEntry,
     MatchesAfterImage,
     ProbeAnswer,
     ReadBack,
@@ -43,7 +43,7 @@ from amends.compensators.core.effects import (
 from amends.compensators.core.idempotency_registry import MemoryRegistry
 from amends.schemas.commands import ProbeCommand, ResendCommand, UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
-from amends.schemas.facts import Decision, Fact, StepEvent, UndoEvent
+from amends.schemas.facts import Decision, LedgerEvent, StepEvent, UndoEvent
 
 AS_OF = 100
 LEASE_MS = 1_000
@@ -51,7 +51,7 @@ WORKFLOW_OFFSET = 7
 
 
 def entry(step: str = "s1", *, attempt: int = 1, generation: int = 0, **more: Any) -> UndoEntry:
-    terms: dict[str, Any] = {
+    options: dict[str, Any] = {
         "tool_name": f"tool.{step}",
         "handler": f"tool.{step}",
         "key": f"undo-{step}-{generation}",
@@ -60,7 +60,7 @@ def entry(step: str = "s1", *, attempt: int = 1, generation: int = 0, **more: An
         "settle_ms": 50,
         "idempotency": Idempotency.KEY,
     }
-    return UndoEntry(step_id=step, generation=generation, attempt=attempt, **(terms | more))
+    return UndoEntry(step_id=step, generation=generation, attempt=attempt, **(options | more))
 
 
 def run_of(*entries: UndoEntry, at_once: bool = False) -> UndoCommand:
@@ -96,25 +96,25 @@ def resend() -> ResendCommand:
 class CompensatorHarness:
     """Drives one command. The events in `before` are in the ledger after `as_of`, ahead of anything that it writes."""
 
-    before: Sequence[Fact | None] = ()
+    before: Sequence[LedgerEvent | None] = ()
     calls: Callable[[str], CallAnswer] = lambda step: Succeeded()
     verifies: list[VerifyAnswer] = field(default_factory=lambda: [IsUndone()])
     compares: list[Comparison] = field(default_factory=lambda: [MatchesAfterImage()])
     probes: ProbeAnswer = field(default_factory=lambda: ProbeAnswer(Decision.UNKNOWN))
-    unwritten: dict[int, Unwritten] = field(default_factory=dict[int, Unwritten])  # by count of facts sent
-    reads_back: Callable[[tuple[LedgerEvent, ...]], tuple[LedgerEvent, ...] | Unreadable] = lambda facts: facts
+    unwritten: dict[int, Unwritten] = field(default_factory=dict[int, Unwritten])  # by count of events sent
+    reads_back: Callable[[tuple[LedgerEntry, ...]], tuple[LedgerEntry, ...] | Unreadable] = lambda events: events
     call_takes_ms: int = 0
     ms_per_clock: int = 0
     now_ms: int = 0
     registry: MemoryRegistry = field(init=False)
-    ledger: list[LedgerEvent] = field(default_factory=list[LedgerEvent])
+    ledger: list[LedgerEntry] = field(default_factory=list[LedgerEntry])
     effects: list[Effect] = field(default_factory=list[Effect])
     sent: int = 0
     _sent_answers: list[Written | Unwritten] = field(default_factory=list[Written | Unwritten])
 
     def __post_init__(self) -> None:
         self.registry = MemoryRegistry(lambda: self.now_ms)
-        self.ledger.extend(LedgerEvent(AS_OF + 1 + i, fact) for i, fact in enumerate(self.before))
+        self.ledger.extend(LedgerEntry(AS_OF + 1 + i, event) for i, event in enumerate(self.before))
 
     def play(self, steps: Steps[Report], *, cut_after: int | None = None) -> Report | None:
         """Drive to the end, or cut off after that many effects were done (None is returned)."""
@@ -140,10 +140,10 @@ class CompensatorHarness:
                 return self.registry.renew_now(effect.key, effect.attempt, effect.fence, effect.lease_ms)
             case Settle():
                 return self.registry.settle_now(effect.key, effect.attempt, effect.fence, effect.state, effect.closing)
-            case Write(facts=facts):
-                return tuple(self._append(fact) for fact in facts)
-            case Send(facts=facts):
-                self._sent_answers += [self._append(fact) for fact in facts]
+            case Write(events=events):
+                return tuple(self._append(event) for event in events)
+            case Send(events=events):
+                self._sent_answers += [self._append(event) for event in events]
                 return None
             case AwaitSent():
                 answers, self._sent_answers = tuple(self._sent_answers), []
@@ -170,23 +170,23 @@ class CompensatorHarness:
                 self.now_ms += effect.duration_ms
                 return None
 
-    def _append(self, fact: Fact) -> Written | Unwritten:
+    def _append(self, event: LedgerEvent) -> Written | Unwritten:
         self.sent += 1
         refused = self.unwritten.get(self.sent)
         if refused is not None:
             return refused
         offset = AS_OF + 1 + len(self.ledger)
-        self.ledger.append(LedgerEvent(offset, fact))
+        self.ledger.append(LedgerEntry(offset, event))
         return Written(offset)
 
-    def written(self) -> list[Fact]:
-        return [found.fact for found in self.ledger[len(self.before) :] if found.fact is not None]
+    def written(self) -> list[LedgerEvent]:
+        return [found.event for found in self.ledger[len(self.before) :] if found.event is not None]
 
-    def undo_facts(self) -> list[str]:
-        return [f"{fact.step_id} {fact.status.value}" for fact in self.written() if isinstance(fact, UndoEvent)]
+    def undo_summaries(self) -> list[str]:
+        return [f"{event.step_id} {event.status.value}" for event in self.written() if isinstance(event, UndoEvent)]
 
-    def step_facts(self) -> list[str]:
-        return [f"{fact.attempt} {fact.status.value}" for fact in self.written() if isinstance(fact, StepEvent)]
+    def step_summaries(self) -> list[str]:
+        return [f"{event.attempt} {event.status.value}" for event in self.written() if isinstance(event, StepEvent)]
 
     def called(self) -> list[str]:
         return [e.entry.step_id for e in self.effects if isinstance(e, CallUndo)]

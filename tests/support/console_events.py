@@ -8,7 +8,7 @@ from tests.support.partition_ledger import Ledger
 
 from amends.console.views.steps import LedgerEntry
 from amends.schemas.facts import (
-    Fact,
+    LedgerEvent,
 )
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 
@@ -16,8 +16,8 @@ from amends.schemas.serialization.codec import UnreadableRecord, decode
 def list_entries(ledger: Ledger) -> list[LedgerEntry]:
     found = []
     for entry in ledger.entries:
-        fact: Fact | None = None
+        event: LedgerEvent | None = None
         with suppress(UnreadableRecord):
-            fact = decode(entry.value)  # type: ignore[assignment]
-        found.append(LedgerEntry(entry.offset, entry.appended_at_ms, fact))
+            event = decode(entry.value)  # type: ignore[assignment]
+        found.append(LedgerEntry(entry.offset, entry.appended_at_ms, event))
     return found

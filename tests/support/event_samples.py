@@ -13,11 +13,11 @@ from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.decisions import KIND
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
-    Carry,
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     StepStatus,
     Timeout,
@@ -58,9 +58,9 @@ class Appended:
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """An event and its delay after the previous one. If `fact` is None, the record is unreadable."""
+    """An event and its delay after the previous one. If `event` is None, the record is unreadable."""
 
-    fact: Fact | None
+    event: LedgerEvent | None
     after_ms: int
 
 
@@ -68,7 +68,7 @@ def ledger_of(samples: list[Sample]) -> list[Appended]:
     at_ms, records = 1_000_000, []
     for offset, one in enumerate(samples):
         at_ms += one.after_ms
-        value = encode(one.fact) if one.fact is not None else b"\xc3\x01nonsense"
+        value = encode(one.event) if one.event is not None else b"\xc3\x01nonsense"
         records.append(Appended(offset, at_ms, b"w", value))
     return records
 
@@ -113,8 +113,8 @@ _SMALL = st.integers(0, 3)
 _OFFSETS = st.sampled_from((-1, -1, 0, 0, 7))
 
 
-def facts() -> st.SearchStrategy[Fact]:
-    """Any fact about workflow w: of known and unknown steps, attempts, epochs, generations, versions, instances."""
+def events() -> st.SearchStrategy[LedgerEvent]:
+    """Any event about workflow w: of known and unknown steps, attempts, epochs, generations, versions, instances."""
     some: dict[str, Any] = {"workflow_id": st.just("w"), "workflow_offset": _OFFSETS}
     step = st.sampled_from((*STEPS, "stray"))
     return st.one_of(
@@ -173,7 +173,7 @@ def facts() -> st.SearchStrategy[Fact]:
             undo_attempt=st.one_of(st.none(), _SMALL),
             **some,
         ),
-        st.just(Carry("w", 0, 0, b"")),
+        st.just(Snapshot("w", 0, 0, b"")),
     )
 
 
@@ -182,7 +182,7 @@ def stories(size_max: int = 25) -> st.SearchStrategy[list[Sample]]:
     waits = st.sampled_from((0, 0, 1, 50, 900, 4_000, 40_000))
     likely = st.builds(Sample, step_events(), waits)
     turn = st.builds(Sample, st.just(WorkflowEvent("w", 0, WorkflowStatus.FAILED)), waits)
-    anything = st.builds(Sample, st.one_of(facts(), facts(), facts(), st.none()), waits)
+    anything = st.builds(Sample, st.one_of(events(), events(), events(), st.none()), waits)
     rest = st.lists(st.one_of(likely, likely, anything, anything, turn), max_size=size_max)
     return rest.map(lambda samples: [Sample(START, 0), *samples])
 
@@ -194,7 +194,7 @@ def returning_stories(size_max: int = 30) -> st.SearchStrategy[list[Sample]]:
     taken = st.builds(Sample, st.builds(_of_savepoint, st.just(WorkflowStatus.SAVEPOINT), _EPOCHS, _SAVEPOINTS), waits)
     status = st.just(WorkflowStatus.ROLLBACK_REQUESTED)
     undone = st.builds(Sample, st.builds(_of_savepoint, status, _EPOCHS, _SAVEPOINTS), waits)
-    anything = st.builds(Sample, st.one_of(facts(), facts(), st.none()), waits)
+    anything = st.builds(Sample, st.one_of(events(), events(), st.none()), waits)
     rest = st.lists(st.one_of(likely, likely, likely, taken, undone, anything), max_size=size_max)
     policies = st.sampled_from((None, encode_policy(FINISH), encode_policy(HALT), b"junk"))
     return st.builds(lambda policy, samples: [Sample(replace(START, policy=policy), 0), *samples], policies, rest)

@@ -41,16 +41,16 @@ def create_installation(bootstrap_servers: str) -> KafkaSettings:
     return settings
 
 
-def build_engine(settings: KafkaSettings, *, refold: bool = False) -> TransactionalEngine:
+def build_engine(settings: KafkaSettings, *, rebuild: bool = False) -> TransactionalEngine:
     processor = ProcessorSettings(application_id=settings.topic_prefix, checkpoint_ms=50)
     return TransactionalEngine(
-        settings, processor, state_machine_factory(settings, processor, WritableShards(settings)), refold=refold
+        settings, processor, state_machine_factory(settings, processor, WritableShards(settings)), rebuild=rebuild
     )
 
 
 @contextlib.contextmanager
-def running_processor(settings: KafkaSettings, *, refold: bool = False) -> Iterator[None]:
-    engine = build_engine(settings, refold=refold)
+def running_processor(settings: KafkaSettings, *, rebuild: bool = False) -> Iterator[None]:
+    engine = build_engine(settings, rebuild=rebuild)
     thread = threading.Thread(target=engine.run)
     thread.start()
     try:

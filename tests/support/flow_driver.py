@@ -33,12 +33,12 @@ from amends.producers.model.outcome import Call
 from amends.schemas.commands import Phase
 from amends.schemas.contract import CallTerms, Contract, Idempotency, UndoTerms
 from amends.schemas.contract import Effect as EffectClass
-from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, StepEvent, WorkflowEvent
 from amends.schemas.serialization.codec import encode
 
 WORKFLOW = "order-1"
 RUNNING = StatusView(workflow_offset=7, epoch=0, phase=Phase.RUNNING)
-TERMS = ScopeConfig(WORKFLOW, lease_ms=30_000)
+CONFIG = ScopeConfig(WORKFLOW, lease_ms=30_000)
 
 
 def contract(idempotency: Idempotency = Idempotency.KEY, **changes: Any) -> Contract:
@@ -64,13 +64,13 @@ class FlowDriver:
     """Answers I/O requests. `writes` are the results of successive writes; the last one repeats."""
 
     latest_status: StatusView | None = RUNNING
-    echo: StatusView | None = RUNNING
+    status: StatusView | None = RUNNING
     end: StatusView | None = None
     are_writes_done: bool = True
     writes: list[Write] = field(default_factory=lambda: [Acknowledged(8)])
     body: Result = field(default_factory=lambda: Returned({"id": "ch_1"}))
     clock_ms: list[int] = field(default_factory=lambda: [0])
-    history: tuple[tuple[int, Fact], ...] = ()
+    history: tuple[tuple[int, LedgerEvent], ...] = ()
     book: CallLog = field(default_factory=lambda: CallLog(WORKFLOW))
     instance: str = "here"
     effects: list[Effect] = field(default_factory=list)
@@ -98,18 +98,18 @@ class FlowDriver:
             case AwaitEnd():
                 return self.end
             case ReadStatus():
-                return self.echo
+                return self.status
             case ReadClock():
                 now = self.clock_ms.pop(0) if len(self.clock_ms) > 1 else self.clock_ms[0]
                 return Instant(now, 1_000_000 + now)
             case Admit():
                 self.attempts += 1
                 return self.book.admit(effect, f"{self.instance}-{self.attempts}", self.wall_ms)
-            case WriteEvent(fact):
-                self._note(fact)
+            case WriteEvent(event):
+                self._note(event)
                 return self.writes.pop(0) if len(self.writes) > 1 else self.writes[0]
-            case QueueEvent(fact):
-                self._note(fact)
+            case QueueEvent(event):
+                self._note(event)
                 return None
             case Invoke():
                 return self.body
@@ -121,9 +121,9 @@ class FlowDriver:
             case _:
                 return None
 
-    def _note(self, fact: StepEvent | WorkflowEvent) -> None:
-        if isinstance(fact, StepEvent) and fact.status.value != "STARTED":
-            self.book.note(fact)
+    def _note(self, event: StepEvent | WorkflowEvent) -> None:
+        if isinstance(event, StepEvent) and event.status.value != "STARTED":
+            self.book.note(event)
 
     # --- what was done ----------------------------------------------------------------------------------------------
 
@@ -133,16 +133,16 @@ class FlowDriver:
     def written(self) -> list[str]:
         """Statuses handed to the ledger, in order; a queued one has a star."""
         return [
-            effect.fact.status.value + ("*" if isinstance(effect, QueueEvent) else "")
+            effect.event.status.value + ("*" if isinstance(effect, QueueEvent) else "")
             for effect in self.effects
             if isinstance(effect, WriteEvent | QueueEvent)
         ]
 
-    def facts(self) -> list[StepEvent | WorkflowEvent]:
-        return [effect.fact for effect in self.effects if isinstance(effect, WriteEvent | QueueEvent)]
+    def events(self) -> list[StepEvent | WorkflowEvent]:
+        return [effect.event for effect in self.effects if isinstance(effect, WriteEvent | QueueEvent)]
 
     def steps(self) -> list[StepEvent]:
-        return [fact for fact in self.facts() if isinstance(fact, StepEvent)]
+        return [event for event in self.events() if isinstance(event, StepEvent)]
 
     def invoked(self) -> list[Invoke]:
         return [effect for effect in self.effects if isinstance(effect, Invoke)]

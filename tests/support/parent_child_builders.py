@@ -7,12 +7,12 @@ from tests.support.parent_child_cluster import BOOK, PAY, SHIP, ParentChildClust
 from amends.processors.model.config import PartitionConfig
 
 GRACE_MS = 60_000
-TERMS = PartitionConfig(grace_ms=GRACE_MS)
+CONFIG = PartitionConfig(grace_ms=GRACE_MS)
 
 
 def parent_with_child(child: str = "d") -> tuple[ParentChildCluster, int]:
     """A parent that booked, had a child ship, which has succeeded, and paid."""
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.did("p", "book", BOOK)
     announced = made.child("p", child)
@@ -25,7 +25,7 @@ def parent_with_child(child: str = "d") -> tuple[ParentChildCluster, int]:
 
 
 def time_passes(made: ParentChildCluster, ms: int) -> None:
-    """Facts of somebody else on every partition: it is the ledger's time that passes."""
+    """Events of somebody else on every partition: it is the ledger's time that passes."""
     made.now_ms += ms
     for number in range(made.partitions):
         made.start(made.other_id(number))

@@ -18,11 +18,11 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state.step import Step
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
-from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord, UndoCommand
 from amends.schemas.contract import Contract
 from amends.schemas.facts import (
-    Fact,
     Failure,
+    LedgerEvent,
     Party,
     StepEvent,
     StepStatus,
@@ -47,7 +47,7 @@ class ParentChildCluster:
     Ids are partitioned as on Kafka: "p", "c" and "x" go to 2, "d" and "h" to 1, "g" to 3, and "parent" to 0.
     """
 
-    terms: PartitionConfig = field(default_factory=PartitionConfig)
+    config: PartitionConfig = field(default_factory=PartitionConfig)
     partitions: int = 4
     now_ms: int = 10_000_000
     failing: set[str] = field(default_factory=set[str])  # tools whose undo is refused for good
@@ -61,7 +61,7 @@ class ParentChildCluster:
 
     def _engine(self, partitions: range) -> MemoryEngine:
         engine = MemoryEngine(
-            self.broker, TOPICS, lambda partition: Partition(partition, self.terms), lambda: self.now_ms
+            self.broker, TOPICS, lambda partition: Partition(partition, self.config), lambda: self.now_ms
         )
         for partition in partitions:
             engine.take(partition)
@@ -69,13 +69,13 @@ class ParentChildCluster:
 
     # --- driving ---
 
-    def add(self, fact: Fact) -> int:
-        """Append a fact; nothing is folded yet."""
-        key = fact.workflow_id.encode()
-        return self.broker.append(TOPICS.ledger, key=key, value=encode(fact)).offset
+    def add(self, event: LedgerEvent) -> int:
+        """Append an event; nothing is applied yet."""
+        key = event.workflow_id.encode()
+        return self.broker.append(TOPICS.ledger, key=key, value=encode(event)).offset
 
     def settle(self, *, only: Callable[[int], bool] = lambda _: True) -> None:
-        """Fold, send and compensate until nothing moves."""
+        """Apply, send and compensate until nothing moves."""
         for _ in range(200):
             moved = 0
             for engine in self.engines:
@@ -131,7 +131,7 @@ class ParentChildCluster:
         self.add(replace(started, status=UndoStatus.UNDONE))
         return True
 
-    # --- facts ---
+    # --- events ---
 
     def start(
         self, id: str, *, parent: str | None = None, announced: int = -1, resumes: bool = False, **more: object
@@ -227,9 +227,9 @@ class ParentChildCluster:
     def held(self, id: str) -> Workflow | None:
         for engine in self.engines:
             if self.partition_of(id) in engine.partitions:
-                fold = engine.tenure(self.partition_of(id)).state_machine
-                assert isinstance(fold, Partition)
-                return fold.workflow(id)
+                state_machine = engine.tenure(self.partition_of(id)).state_machine
+                assert isinstance(state_machine, Partition)
+                return state_machine.workflow(id)
         raise AssertionError(f"nobody has the partition of {id}")
 
     def phase(self, id: str) -> str:
@@ -241,22 +241,22 @@ class ParentChildCluster:
         assert found is not None
         return next(s for s in reversed(found.steps) if s.child is not None and s.child.workflow_id == child)
 
-    def facts(self, id: str) -> list[Fact]:
+    def events(self, id: str) -> list[LedgerEvent]:
         records = self.broker.read(TOPICS.ledger, self.partition_of(id))
         found = [decode(record.value) for record in records if record.key == id.encode()]
-        return [fact for fact in found if not isinstance(fact, Timeout)]  # type: ignore[misc]
+        return [event for event in found if not isinstance(event, Timeout)]  # type: ignore[misc]
 
     def requests(self, id: str) -> list[WorkflowEvent]:
-        return [f for f in self.facts(id) if isinstance(f, WorkflowEvent) and f.writer is Party.PARENT]
+        return [f for f in self.events(id) if isinstance(f, WorkflowEvent) and f.writer is Party.PARENT]
 
     def answers(self, id: str) -> list[str]:
-        found = [f for f in self.facts(id) if isinstance(f, WorkflowEvent)]
+        found = [f for f in self.events(id) if isinstance(f, WorkflowEvent)]
         return [f.closed_as or "" for f in found if f.status is WorkflowStatus.CHILD_CLOSED]
 
-    def echo(self, id: str) -> WorkflowEcho:
+    def status(self, id: str) -> StatusRecord:
         records = self.broker.read(TOPICS.workflows, self.partition_of(id))
         found = decode([record.value for record in records if record.key == id.encode()][-1])
-        assert isinstance(found, WorkflowEcho)
+        assert isinstance(found, StatusRecord)
         return found
 
     def incidents(self, id: str) -> dict[str, str]:

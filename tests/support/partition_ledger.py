@@ -12,15 +12,15 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import OutputRecord
 from amends.processors.model.state.step import Step
 from amends.processors.state_machine.partition import Partition
-from amends.schemas.commands import Incident, ProbeCommand, ResendCommand, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Incident, ProbeCommand, ResendCommand, StatusRecord, UndoCommand
 from amends.schemas.contract import CallTerms, Contract, Effect, Idempotency, ProbeTerms, UndoTerms, VerifyTerms
 from amends.schemas.facts import (
-    Carry,
     Decision,
-    Fact,
     Failure,
+    LedgerEvent,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     StepStatus,
     Timeout,
@@ -82,25 +82,25 @@ class Entry:
 class Ledger:
     """Appends events, applies them, and keeps the state machine's output."""
 
-    terms: PartitionConfig = field(default_factory=PartitionConfig)
+    config: PartitionConfig = field(default_factory=PartitionConfig)
     now_ms: int = 1_000_000
     entries: list[Entry] = field(default_factory=list)
     sent: list[Record] = field(default_factory=list)
     raw: list[OutputRecord] = field(default_factory=list)
     workflow_id: str = "w"
-    ledger_start: int = 0  # older facts are gone
-    refolds: bool = True  # what is wanted again is read at once
+    ledger_start: int = 0  # older events are gone
+    replays: bool = True  # what is wanted again is read at once
 
     def __post_init__(self) -> None:
         self.storage = MemoryStorage()
-        self.partition = Partition(0, self.terms, self.storage)
+        self.partition = Partition(0, self.config, self.storage)
         self.changelog: dict[bytes, bytes] = {}
 
     # --- driving ---
 
-    def append(self, fact: Fact | None, *, raw: bytes | None = None, key: bytes | None = b"") -> int:
-        value = encode(fact) if fact is not None else raw
-        key = (fact.workflow_id.encode() or key) if fact is not None else key
+    def append(self, event: LedgerEvent | None, *, raw: bytes | None = None, key: bytes | None = b"") -> int:
+        value = encode(event) if event is not None else raw
+        key = (event.workflow_id.encode() or key) if event is not None else key
         entry = Entry(len(self.entries), self.now_ms, key, value)
         self.entries.append(entry)
         self.partition.apply_record(entry)
@@ -108,16 +108,16 @@ class Ledger:
         return entry.offset
 
     def look(self) -> None:
-        if self.refolds:
-            self.refold()
-        for emission in self.partition.outputs(self.now_ms):
-            self.raw.append(emission)
-            if emission.value is not None and not emission.topic.startswith("dlq.amends.ledger"):
-                self.sent.append(decode(emission.value))
+        if self.replays:
+            self.replay()
+        for output in self.partition.outputs(self.now_ms):
+            self.raw.append(output)
+            if output.value is not None and not output.topic.startswith("dlq.amends.ledger"):
+                self.sent.append(decode(output.value))
 
-    def refold(self) -> None:
-        """Read again what the fold wants read again, as an engine does."""
-        while (stretch := self.partition.refolding()) is not None:
+    def replay(self) -> None:
+        """Read again what the processor wants read again, as an engine does."""
+        while (stretch := self.partition.next_replay()) is not None:
             if stretch.from_ms is not None:
                 kept = self.entries[self.ledger_start :]
                 later = (e.offset for e in kept if e.appended_at_ms >= stretch.from_ms)
@@ -125,7 +125,7 @@ class Ledger:
             stretch.begins_at(self.ledger_start)
             for entry in self.entries[stretch.from_offset : stretch.to_offset + 1]:
                 stretch.take(entry)
-            self.partition.refolded(stretch)
+            self.partition.finish_replay(stretch)
 
     def wait(self, ms: int, *, step_ms: int = 250, until: Callable[[], bool] | None = None) -> None:
         """Let time pass; Timeouts that are due are written on the ledger, as an engine does."""
@@ -133,10 +133,10 @@ class Ledger:
         while self.now_ms < end_ms and not (until is not None and until()):
             self.now_ms = min(self.now_ms + step_ms, end_ms)
             self.look()
-            for emission in self.partition.timeouts(self.now_ms):
-                found = decode(emission.value)
-                assert isinstance(found, Timeout | Carry)
-                self.append(found, key=emission.key)
+            for output in self.partition.timeouts(self.now_ms):
+                found = decode(output.value)
+                assert isinstance(found, Timeout | Snapshot)
+                self.append(found, key=output.key)
 
     def checkpoint(self) -> None:
         for key, value in self.partition.changes():
@@ -146,13 +146,13 @@ class Ledger:
                 self.changelog[key] = value
 
     def crash(self, *, checkpoint: bool = True) -> None:
-        """Lose the partition's memory; a new owner restores the changelog and folds what lies behind it."""
+        """Lose the partition's memory; a new owner restores the changelog and applies what lies behind it."""
         if checkpoint:
             self.checkpoint()
-            self._committed = self.partition.folded_to
+            self._committed = self.partition.applied_to
         committed = getattr(self, "_committed", -1)
         self.storage = MemoryStorage()
-        self.partition = Partition(0, self.terms, self.storage)
+        self.partition = Partition(0, self.config, self.storage)
         for key, value in self.changelog.items():
             self.partition.restore(key, value)
         self.partition.restored(committed)
@@ -160,7 +160,7 @@ class Ledger:
             self.partition.apply_record(entry)
         self.look()
 
-    # --- facts ---
+    # --- events ---
 
     def start(self, *, lease_ms: int = LEASE_MS, **attributes: str) -> int:
         return self.append(
@@ -251,8 +251,8 @@ class Ledger:
     def resends(self) -> list[ResendCommand]:
         return self.of(ResendCommand)
 
-    def echoes(self) -> list[str]:
-        return [echo.phase.value for echo in self.of(WorkflowEcho)]
+    def published_phases(self) -> list[str]:
+        return [status.phase.value for status in self.of(StatusRecord)]
 
     def incidents(self) -> dict[str, str]:
         """The last state of each incident, by kind."""

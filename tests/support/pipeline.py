@@ -29,7 +29,7 @@ from amends.producers.callbacks.settings import CallbackSettings
 from amends.producers.execution import clock
 from amends.producers.standalone import use
 from amends.schemas.commands import Command
-from amends.schemas.facts import Decision, Fact, Party, Resolution
+from amends.schemas.facts import Decision, LedgerEvent, Party, Resolution
 from amends.schemas.serialization.codec import decode
 from amends.testing._executor import CommandExecutor
 from amends.tools.registry import HandlerRegistry
@@ -70,7 +70,7 @@ class MemoryPipeline(ProcessedLedger):
                 asyncio.run(self._execute(self._waiting.pop(0)))
             self.pass_by(TICK_MS)
             for proposed in self.partition.timeouts(self.now_ms):
-                self.add(cast("Fact", decode(proposed.value)))
+                self.add(cast("LedgerEvent", decode(proposed.value)))
             self._send(self.now_ms)
 
     async def _execute(self, command: Command) -> None:
@@ -84,7 +84,7 @@ class MemoryPipeline(ProcessedLedger):
                 return await asyncio.to_thread(invoke, self.tools, invocation)
             return invoke(self.tools, invocation)
 
-        ledger = SimpleNamespace(append=self._append, event=self._facts.__getitem__, history=self.history)
+        ledger = SimpleNamespace(append=self._append, event=self._events.__getitem__, history=self.history)
         time = SimpleNamespace(wall_ms=lambda: self.now_ms, elapsed_ms=lambda: self.now_ms)
         handlers = Handlers(self.tools, SimpleNamespace(run=run), None, self.decrypter, self.connections)
         executor = CommandExecutor(ledger, time, sleep, MemoryRegistry(time.elapsed_ms), handlers)
@@ -102,18 +102,18 @@ class MemoryPipeline(ProcessedLedger):
 
     def retry_all(self) -> None:
         """Retry every abandoned undo, as an operator."""
-        for step_id in dict.fromkeys(fact.step_id for fact in reversed(self.steps("w"))):
+        for step_id in dict.fromkeys(event.step_id for event in reversed(self.steps("w"))):
             self.add(Resolution("w", Decision.RETRY, Party.PERSON, "ann", step_id=step_id))
 
     def rule(self, kind: str, decision: Decision, *, by: str = "ann", arguments: bytes | None = None) -> None:
         """Decide the first open incident of a kind, as the CLI does."""
         incident = next(each for each in self.incidents.values() if each.kind == kind and each.closed_at_ms is None)
-        entries = [LedgerEntry(offset, 0, fact) for offset, fact in enumerate(self.all_facts())]
-        ruling = IncidentDecision(decision, by, "looked", arguments=arguments)
-        for fact in build_resolutions(
-            incident, ruling, phase=self.phase("w"), entries=entries, unread=(), now_ms=self.now_ms
+        entries = [LedgerEntry(offset, 0, event) for offset, event in enumerate(self.all_events())]
+        incident_decision = IncidentDecision(decision, by, "looked", arguments=arguments)
+        for event in build_resolutions(
+            incident, incident_decision, phase=self.phase("w"), entries=entries, unread=(), now_ms=self.now_ms
         ):
-            self.add(fact)
+            self.add(event)
 
     def end(self) -> list[str]:
         """Return the phase, and the kinds of the open incidents."""

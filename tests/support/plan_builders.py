@@ -22,7 +22,7 @@ def ids(*texts: str) -> tuple[str, ...]:
 
 def ledger() -> Ledger:
     made = Ledger()
-    made.terms = dataclasses.replace(made.terms, lanes=frozenset(LANES))
+    made.config = dataclasses.replace(made.config, lanes=frozenset(LANES))
     made.__post_init__()
     return made
 

@@ -19,8 +19,8 @@ from amends.producers.model.effects import Acknowledged
 from amends.producers.settings import ProducerSettings
 from amends.producers.standalone import use
 from amends.producers.testing import MemoryLedger
-from amends.schemas.commands import Command, Incident, Phase, UndoCommand, WorkflowEcho
-from amends.schemas.facts import Fact, StepEvent, UndoEvent, UndoStatus, WorkflowEvent
+from amends.schemas.commands import Command, Incident, Phase, StatusRecord, UndoCommand
+from amends.schemas.facts import LedgerEvent, StepEvent, UndoEvent, UndoStatus, WorkflowEvent
 from amends.schemas.serialization.codec import decode, encode
 from amends.testing._processor import take_outputs
 
@@ -42,13 +42,13 @@ class ProcessedLedger(MemoryLedger):
         assert found is not None
         return found.header.phase
 
-    def add(self, fact: Fact, key: bytes | None = None) -> int:
+    def add(self, event: LedgerEvent, key: bytes | None = None) -> int:
         """Append an event of any component. The key defaults to the workflow id."""
         with self._lock:
-            offset, now_ms = len(self._facts), clock.wall_ms()
-            record = decode(encode(fact))
-            self._facts.append(record)  # type: ignore[arg-type]
-            self._entries.append(Entry(offset, now_ms, key or fact.workflow_id.encode(), encode(fact)))
+            offset, now_ms = len(self._events), clock.wall_ms()
+            record = decode(encode(event))
+            self._events.append(record)  # type: ignore[arg-type]
+            self._entries.append(Entry(offset, now_ms, key or event.workflow_id.encode(), encode(event)))
             self.partition.apply_record(self._entries[-1])
             self._send(now_ms)
             if self.undoing:
@@ -58,9 +58,9 @@ class ProcessedLedger(MemoryLedger):
     def _send(self, now_ms: int) -> None:
         """Deliver the processor's outputs."""
         for sent in take_outputs(self.partition, self._entries, now_ms):
-            if isinstance(sent, WorkflowEcho):
+            if isinstance(sent, StatusRecord):
                 if self.answering:
-                    self.echo(sent)
+                    self.publish_status(sent)
             elif isinstance(sent, Incident):
                 self.incidents[sent.incident_id] = sent
             elif isinstance(sent, Command):
@@ -82,8 +82,8 @@ class ProcessedLedger(MemoryLedger):
                 self.add(started)
                 self.add(replace(started, status=UndoStatus.UNDONE))
 
-    def _append(self, fact: StepEvent | WorkflowEvent) -> Acknowledged:
-        return Acknowledged(self.add(fact), clock.wall_ms())
+    def _append(self, event: StepEvent | WorkflowEvent) -> Acknowledged:
+        return Acknowledged(self.add(event), clock.wall_ms())
 
 
 @dataclass(frozen=True, slots=True)

@@ -119,7 +119,7 @@ class RewindBench(ActionBench):
 
     def _sync_with_statuses(self):
         self.sync()
-        for name in {fact.workflow_id for fact in self.pipeline.all_facts()} - {""}:
+        for name in {event.workflow_id for event in self.pipeline.all_events()} - {""}:
             status, position = self.status(name), (Topics().workflows, 0, next(self._offsets), self.pipeline.now_ms)
             self.store.ingest([Record(*position, name.encode(), status and encode(status))])
         return True

@@ -41,4 +41,4 @@ def ignoring(ledger, offset):
         opened_at_ms=ledger.now_ms,
         attributes={"offset": str(offset)},
     )
-    return Record(ledger.terms.topics.incidents, 0, 10_000, ledger.now_ms, b"ignored", encode(incident))
+    return Record(ledger.config.topics.incidents, 0, 10_000, ledger.now_ms, b"ignored", encode(incident))

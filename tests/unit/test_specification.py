@@ -22,7 +22,7 @@ from uuid import uuid4
 import pytest
 from docs.internals import specification as spec
 from tests.support.compensator_harness import LEASE_MS, CompensatorHarness, entry, run_of
-from tests.support.flow_driver import RUNNING, TERMS, FlowDriver, call
+from tests.support.flow_driver import CONFIG, RUNNING, FlowDriver, call
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends import producers
@@ -34,7 +34,7 @@ from amends.processors.planning.compensation_plan import plan
 from amends.producers.flows.tool_call import call_flow
 from amends.producers.model import effects as agent
 from amends.schemas.attributes.undos import REPORTED_DONE, UNAVAILABLE
-from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Command, Phase, ProbeCommand, ResendCommand, StatusRecord, UndoCommand
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
     Decision,
@@ -100,7 +100,7 @@ def translate(event: object) -> spec.Event:
             return spec.Event("call", "timed out", step)
         case Timeout(kind=TimeoutKind.UNDO, step_id=str(step), undo_attempt=int(attempt)):
             return spec.Event("undo", "timed out", step, attempt)
-        case Timeout(kind=TimeoutKind.LADDER | TimeoutKind.STEP):  # the end of a delay, or an unserved lane
+        case Timeout(kind=TimeoutKind.RECONCILIATION | TimeoutKind.STEP):  # the end of a delay, or an unserved lane
             return spec.Event("not modelled", "")
     raise AssertionError(f"the specification has no event for {event}")
 
@@ -126,16 +126,16 @@ TOOL_RESULTS: dict[str, agent.Result] = {
 def play_agent(is_acknowledged: bool, has_seen_end: bool, lease_used: float, outcome: str) -> Case:
     driver = FlowDriver(
         writes=[agent.Acknowledged(8) if is_acknowledged else agent.Uncertain("no answer")],
-        echo=agent.StatusView(7, 1, Phase.TURNED) if has_seen_end else RUNNING,
-        clock_ms=[0, int(lease_used * TERMS.lease_ms)],
+        status=agent.StatusView(7, 1, Phase.TURNED) if has_seen_end else RUNNING,
+        clock_ms=[0, int(lease_used * CONFIG.lease_ms)],
         body=TOOL_RESULTS[outcome],
     )
     with suppress(AmendsError):
-        driver.drive(call_flow(call(), TERMS))
+        driver.drive(call_flow(call(), CONFIG))
     real = []
     for effect in driver.effects:
         if isinstance(effect, agent.WriteEvent | agent.QueueEvent):
-            real.append(translate(effect.fact).status)
+            real.append(translate(effect.event).status)
         elif isinstance(effect, agent.Invoke):
             real.append("sent")
 
@@ -233,7 +233,7 @@ def observe_processor(ledger: Ledger, commands: list[Command], events: list[spec
 
 
 def observe_retry(ledger: Ledger) -> str:
-    attempt = jobs.judge_attempt(ledger.of(WorkflowEcho)[-1])
+    attempt = jobs.judge_attempt(ledger.of(StatusRecord)[-1])
     if attempt is jobs.Attempt.UNDONE:
         return "run"
     return "refused" if attempt in jobs.FINAL else "wait"
@@ -309,7 +309,7 @@ def play_compensator(seed: int) -> Case:
     was_undone = random.random() < 0.5
     outcome = random.choice(list(UNDO_RESULTS))
 
-    def read_slowly(events: tuple[compensator.LedgerEvent, ...]) -> tuple[compensator.LedgerEvent, ...]:
+    def read_slowly(events: tuple[compensator.LedgerEntry, ...]) -> tuple[compensator.LedgerEntry, ...]:
         harness.now_ms += int(lease_used * LEASE_MS)
         return events
 
@@ -327,7 +327,7 @@ def play_compensator(seed: int) -> Case:
     for effect in harness.effects:
         if isinstance(effect, compensator.Write | compensator.Send):
             # The specification has no check after an undo, and so no record of the success that precedes one.
-            real += [translate(event) for event in effect.facts if REPORTED_DONE not in event.attributes]
+            real += [translate(event) for event in effect.events if REPORTED_DONE not in event.attributes]
         elif isinstance(effect, compensator.CallUndo):
             real.append(spec.Event("request", effect.entry.key))
 

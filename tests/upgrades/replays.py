@@ -12,8 +12,11 @@ from tests.simulation.run import ALL_LAYERS_FROM, Run, draw_scenario
 
 from amends.processors.model.config import PartitionConfig
 from amends.processors.state_machine.partition import Partition
-from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho
+from amends.schemas import commands
+from amends.schemas.commands import Incident, UndoCommand
 from amends.schemas.serialization.codec import decode
+
+StatusRecord = getattr(commands, "WorkflowEcho", None) or commands.StatusRecord  # renamed after 0.9.0
 
 NEVER_MS = 10**12
 
@@ -47,7 +50,7 @@ def replay(ledger):
 
 def describe(output):
     match output:
-        case WorkflowEcho():
+        case StatusRecord():
             yield output.workflow_id, output.workflow_offset, output.epoch, str(output.phase)
         case Incident():
             yield output.workflow_id, output.workflow_offset, output.step_id, output.kind, str(output.state)

@@ -40,7 +40,7 @@ class PartitionAssignment:
 
     Args:
         read: Recovers the partitions in its first argument and rebuilds those in its second. See `FaustRecovery.take`.
-        refold: Partitions whose state must be discarded and rebuilt, once each.
+        rebuild: Partitions whose state must be discarded and rebuilt, once each.
         write: Passes a changelog record to Faust's client.
     """
 
@@ -52,7 +52,7 @@ class PartitionAssignment:
         rewinds: GapSeeker,
         wakefulness: PauseDetector,
         *,
-        refold: set[int],
+        rebuild: set[int],
         checkpoint_ms: int,
         write: Write,
         faults: Faults,
@@ -62,7 +62,7 @@ class PartitionAssignment:
         self._sweeps = sweeps
         self._rewinds = rewinds
         self._wakefulness = wakefulness
-        self._to_rebuild = refold
+        self._to_rebuild = rebuild
         self._checkpoint_ms = checkpoint_ms
         self._write = write
         self._faults = faults
@@ -139,7 +139,7 @@ class PartitionAssignment:
             awake=self._wakefulness.awake,
             faults=self._faults,
         )
-        self._sweeps.hold(writer, taken.end, StateVersion(taken.era, owned.next_offset - 1), wall_ms())
+        self._sweeps.hold(writer, taken.end, StateVersion(taken.rebuilds, owned.next_offset - 1), wall_ms())
         self._rewinds.hold(writer, is_passed=taken.is_passed)
         self._serving.hold(owned)
 

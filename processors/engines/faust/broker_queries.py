@@ -50,9 +50,9 @@ class BrokerQueries:
         self._reader: PartitionReader | None = None  # used only in `_thread`
         self._last_offsets: Mapping[TopicPartition, int] = {}
 
-    async def take(self, partitions: Collection[int], refold: Collection[int]) -> list[FaustRecoveredPartition]:
+    async def take(self, partitions: Collection[int], rebuild: Collection[int]) -> list[FaustRecoveredPartition]:
         """See `FaustRecovery.take`."""
-        return await self._run_in(self._takeovers, functools.partial(self._takeover.take, partitions, refold))
+        return await self._run_in(self._takeovers, functools.partial(self._takeover.take, partitions, rebuild))
 
     async def late_records(
         self, partition: int, since: int, version: StateVersion, goes_on: Callable[[int], bool]

@@ -64,7 +64,7 @@ class FaustCheckpointWriter:
         self.kept = 0
         self._ends = False
         self._commit_marker = taken.application_id.encode()
-        self._era = taken.era
+        self._rebuilds = taken.rebuilds
         self._again = taken.again
         self._contested = taken.contested
         self._committed_version = taken.committed_version
@@ -143,10 +143,12 @@ class FaustCheckpointWriter:
         if self.is_dropped:
             return
         began_at = time.monotonic()
-        folded_to = cut.next_offset - 1
+        applied_to = cut.next_offset - 1
         committed_version = self._committed_version
         version = (
-            StateVersion(self._era, folded_to) if committed_version is None else committed_version.following(folded_to)
+            StateVersion(self._rebuilds, applied_to)
+            if committed_version is None
+            else committed_version.following(applied_to)
         )
         mark = VersionStamp(version, self.writer)
         await self.write([(key, value, mark) for key, value in {**self._contested, **cut.changes}.items()])

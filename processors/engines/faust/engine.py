@@ -39,7 +39,7 @@ from amends.processors.engines.faust.membership import InstanceIdGuard, PauseDet
 from amends.processors.engines.faust.progress import ProgressReporter
 from amends.processors.engines.faust.seek import GapSeeker
 from amends.processors.model.messages import Headers
-from amends.processors.runtime.emitter import EmissionLostError
+from amends.processors.runtime.emitter import OutputLostError
 from amends.processors.runtime.interfaces import EngineError, Faults, RightMissingError, StateMachineFactory, no_faults
 from amends.processors.runtime.partition_driver import PartitionDriver, partitions_with_due_timers, wall_ms
 from amends.processors.runtime.watchdog import Progress
@@ -85,7 +85,7 @@ class FaustEngine:
     Use it only from Faust's event loop, except for `progress`.
 
     Args:
-        refold: Discard each partition's state once and rebuild it from the ledger.
+        rebuild: Discard each partition's state once and rebuild it from the ledger.
         faults: A test hook; see `FAULT_POINTS` in `runtime/interfaces.py`.
         sweep_ms: The interval between changelog repair passes.
     """
@@ -96,7 +96,7 @@ class FaustEngine:
         settings: ProcessorSettings,
         state_machine: StateMachineFactory,
         *,
-        refold: bool = False,
+        rebuild: bool = False,
         faults: Faults = no_faults,
         sweep_ms: int = COMPACTION_LAG_MS // 3,
     ) -> None:
@@ -115,7 +115,7 @@ class FaustEngine:
             self._repair,
             self._seeker,
             self._pauses,
-            refold=set(range(kafka.partitions)) if refold else set(),
+            rebuild=set(range(kafka.partitions)) if rebuild else set(),
             checkpoint_ms=settings.checkpoint_ms,
             write=self._write,
             faults=faults,
@@ -144,7 +144,7 @@ class FaustEngine:
         if self.failure is not None or self._stopping:
             return
         self.failure = _as_engine_error(error)
-        if not isinstance(error, EngineError | EmissionLostError | KafkaFault):
+        if not isinstance(error, EngineError | OutputLostError | KafkaFault):
             logger.error("unexpected error in the engine", exc_info=error)
         self.on_failure(self.failure)
 
@@ -277,7 +277,7 @@ class FaustEngine:
             await self._holding.give_up(keep=self.failure is None)
         except asyncio.CancelledError:
             raise
-        except (TimeoutError, EngineError, EmissionLostError, KafkaFault) as fault:
+        except (TimeoutError, EngineError, OutputLostError, KafkaFault) as fault:
             logger.warning("the final checkpoint failed: %s", fault or "it took too long")
         except Exception as error:
             self.fail(error)
@@ -309,6 +309,6 @@ def _as_engine_error(error: BaseException) -> EngineError:
         return RightMissingError(str(error))
     if isinstance(error, InstanceIdTaken):
         return EngineError(str(error))
-    if isinstance(error, EmissionLostError | KafkaFault):
+    if isinstance(error, OutputLostError | KafkaFault):
         return BrokerFaultError(str(error))
     return EngineError(f"{type(error).__name__}: {error}")

@@ -44,7 +44,7 @@ class FaustRecoveredPartition:
     """A recovered partition that is ready for events.
 
     Attributes:
-        era: The rebuild counter for new changelog records.
+        rebuilds: The rebuild counter for new changelog records.
         end: The changelog's end offset at recovery.
         again: Changelog records that must be written again.
         is_passed: Whether the group's offset is ahead of the state.
@@ -53,7 +53,7 @@ class FaustRecoveredPartition:
     """
 
     owned: OwnedPartition
-    era: int
+    rebuilds: int
     end: int
     again: StampedRecords
     is_passed: bool = False
@@ -75,7 +75,7 @@ class FaustRecovery:
     make_state_machine: StateMachineFactory
     progressed: Callable[[int], bool]
 
-    def take(self, partitions: Collection[int], refold: Collection[int]) -> list[FaustRecoveredPartition]:
+    def take(self, partitions: Collection[int], rebuild: Collection[int]) -> list[FaustRecoveredPartition]:
         """Recover the partitions, blocking until their changelogs have been read.
 
         Raises:
@@ -87,12 +87,12 @@ class FaustRecovery:
         """
         if not partitions:
             return []
-        require_known_ledger(self.kafka, FAUST, partitions, refold)
+        require_known_ledger(self.kafka, FAUST, partitions, rebuild)
         with PartitionReader(bulk_read_settings(self.kafka)) as reader, gc_disabled():
             ends = reader.ends(self.kafka.topics.changelog(FAUST), partitions)
             found = resolve_changelogs(reader, ends, self.progressed)
             taken = [
-                self._recover_partition(reader, tp.partition, end, found[tp.partition], refold=tp.partition in refold)
+                self._recover_partition(reader, tp.partition, end, found[tp.partition], rebuild=tp.partition in rebuild)
                 for tp, end in ends.items()
             ]
         ledger = self.kafka.topics.ledger
@@ -108,9 +108,9 @@ class FaustRecovery:
         ]
 
     def _recover_partition(
-        self, reader: PartitionReader, partition: int, end: int, found: ResolvedChangelog, *, refold: bool
+        self, reader: PartitionReader, partition: int, end: int, found: ResolvedChangelog, *, rebuild: bool
     ) -> FaustRecoveredPartition:
-        if not refold and found.application_id not in (b"", self.group.encode()):
+        if not rebuild and found.application_id not in (b"", self.group.encode()):
             raise ApplicationIdError(
                 f"the state of ledger partition {partition} belongs to application id "
                 f"{found.application_id.decode(errors='replace')}, but "
@@ -119,11 +119,11 @@ class FaustRecovery:
                 "--refold to rebuild the state from the ledger"
             )
         begins, ends = reader.watermarks(TopicPartition(self.kafka.topics.ledger, partition))
-        kept = None if refold or found.committed_version is None else found.committed_version.folded_to + 1
+        kept = None if rebuild or found.committed_version is None else found.committed_version.applied_to + 1
         next_offset = first_offset(partition, kept, begins, ends)
         state_machine = self.make_state_machine(partition)
         with decoding_state(partition):
-            if not refold:
+            if not rebuild:
                 for key, value in found.state.items():
                     state_machine.restore(key, value)
             if kept is None:
@@ -132,14 +132,14 @@ class FaustRecovery:
                 )
             state_machine.restored(next_offset - 1)
         self.progressed(0)
-        if refold or found.committed_version is None:
+        if rebuild or found.committed_version is None:
             # The new rebuild counter must also exceed that of any uncommitted records.
             return FaustRecoveredPartition(
-                OwnedPartition(partition, state_machine, next_offset, drop=found.keys), found.era_max + 1, end, []
+                OwnedPartition(partition, state_machine, next_offset, drop=found.keys), found.rebuilds_max + 1, end, []
             )
         return FaustRecoveredPartition(
             OwnedPartition(partition, state_machine, next_offset),
-            found.committed_version.era,
+            found.committed_version.rebuilds,
             end,
             found.again,
             contested=found.contested,

@@ -75,14 +75,14 @@ class StateTable(faust.Table[bytes, bytes]):
     take: Take
 
     def _new_store(self) -> EmptyStore:
-        self.folds = EmptyStore("memory://", self.app, self, table_name=self.name, loop=self.loop)
-        return self.folds
+        self.empty_store = EmptyStore("memory://", self.app, self, table_name=self.name, loop=self.loop)
+        return self.empty_store
 
     async def on_rebalance(
         self, assigned: set[TP], revoked: set[TP], newly_assigned: set[TP], generation_id: int = 0
     ) -> None:
         await super().on_rebalance(assigned, revoked, newly_assigned, generation_id)
-        self.folds.ends = await self.ends(self._partitions(assigned))
+        self.empty_store.ends = await self.ends(self._partitions(assigned))
 
     async def on_recovery_completed(self, active_tps: set[TP], standby_tps: set[TP]) -> None:
         """Recover the partitions. Faust delivers no ledger events until this returns."""

@@ -218,7 +218,7 @@ def make_app(
     settings: ProcessorSettings,
     state_machine: StateMachineFactory,
     *,
-    refold: bool = False,
+    rebuild: bool = False,
     faults: Faults = no_faults,
     before_start: Callable[[], None] = lambda: None,
     **more: Any,
@@ -232,7 +232,7 @@ def make_app(
         OptionRefusedError: Faust's client does not support one of the Kafka options.
     """
     app = ProcessorApp(settings.application_id, **{**app_options(kafka, settings), "Worker": ProcessorWorker, **more})
-    app.engine = engine = FaustEngine(kafka, settings, state_machine, refold=refold, faults=faults)
+    app.engine = engine = FaustEngine(kafka, settings, state_machine, rebuild=rebuild, faults=faults)
     app.before_start = before_start
     app.processor_settings = settings
     app.kafka_settings = kafka

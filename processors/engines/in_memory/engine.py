@@ -47,7 +47,7 @@ class MemoryEngine:
         self,
         broker: MemoryBroker,
         topics: Topics,
-        fold: StateMachineFactory,
+        build_state_machine: StateMachineFactory,
         now_ms: Callable[[], int],
         *,
         group: str = "amends",
@@ -55,7 +55,7 @@ class MemoryEngine:
     ) -> None:
         self._broker = broker
         self._topics = topics
-        self._make_state_machine = fold
+        self._make_state_machine = build_state_machine
         self._now_ms = now_ms
         self._group = group
         self._faults = faults
@@ -121,7 +121,7 @@ class MemoryEngine:
 
     # --- single steps -----------------------------------------------------------------------------------------------
 
-    def fold_next(self, partition: int) -> bool:
+    def apply_next(self, partition: int) -> bool:
         """Apply the next event and queue its output. Return whether there was an event.
 
         Raises:
@@ -143,18 +143,18 @@ class MemoryEngine:
     def tick(self, partition: int) -> int:
         """Run pending replays and due timers, and return the number of output records that they queued."""
         held = self._held[partition]
-        if not held.owned.due(max(self._now_ms(), held.owned.folded_time_ms)):
+        if not held.owned.due(max(self._now_ms(), held.owned.applied_time_ms)):
             return 0
         before = len(held.outbox)
-        while self.refold_next(partition):
+        while self.replay_next(partition):
             pass
         self._collect(held, timers=True)
         return len(held.outbox) - before
 
-    def refold_next(self, partition: int) -> bool:
+    def replay_next(self, partition: int) -> bool:
         """Run the next replay pass, and return whether there was one."""
         held = self._held[partition]
-        stretch = held.owned.refolding()
+        stretch = held.owned.next_replay()
         if stretch is None:
             return False
         if stretch.from_ms is not None:
@@ -163,7 +163,7 @@ class MemoryEngine:
         for first, last in ranges_to_read(stretch.from_offset, stretch.to_offset, stretch.skips):
             for record in self._broker.read(self._topics.ledger, partition, first, last + 1 - first):
                 stretch.take(record)
-        held.owned.refolded(stretch)
+        held.owned.finish_replay(stretch)
         self._collect(held, timers=False)
         return True
 
@@ -174,13 +174,13 @@ class MemoryEngine:
             self._collect(held, timers=False)
         if not held.outbox:
             return None
-        number, emission = held.outbox.popleft()
+        number, output = held.outbox.popleft()
         stored = self._broker.append(
-            emission.topic,
-            key=emission.key,
-            value=emission.value,
-            partition=emission.partition,
-            headers=emission.headers,
+            output.topic,
+            key=output.key,
+            value=output.value,
+            partition=output.partition,
+            headers=output.headers,
         )
         held.owned.confirm(number)
         return stored
@@ -213,7 +213,7 @@ class MemoryEngine:
     def step(self, partition: int, *, facts_max: int = 1_000) -> int:
         """Apply new events, fire timers, send output and checkpoint. Return the number of events and records sent."""
         done = 0
-        while done < facts_max and self.fold_next(partition):
+        while done < facts_max and self.apply_next(partition):
             done += 1
         self.tick(partition)
         done += self._send_all(self._held[partition])
@@ -228,7 +228,7 @@ class MemoryEngine:
         raise AssertionError(f"still busy after {rounds_max} rounds; the processor may be looping on its own output")
 
     def _collect(self, held: _Held, *, timers: bool) -> None:
-        held.outbox.extend(held.owned.emissions(self._now_ms(), timers=timers))
+        held.outbox.extend(held.owned.take_outputs(self._now_ms(), timers=timers))
 
     def _send_all(self, held: _Held) -> int:
         sent = 0

@@ -40,7 +40,7 @@ from amends.processors.engines.transactional.pacing import gather_ms
 from amends.processors.engines.transactional.recovery import TransactionalRecovery
 from amends.processors.engines.transactional.rejoin_policy import RejoinPolicy
 from amends.processors.engines.transactional.restore_deadline import POLL_GAP_MAX_MS
-from amends.processors.runtime.emitter import EmissionLostError
+from amends.processors.runtime.emitter import OutputLostError
 from amends.processors.runtime.interfaces import CheckpointRefusedError, Faults, StateMachineFactory, no_faults
 from amends.processors.runtime.partition_driver import (
     PartitionDriver,
@@ -72,7 +72,7 @@ class TransactionalEngine:
     """Runs one state machine for each ledger partition assigned to this process.
 
     Args:
-        refold: Discard each partition's state once and rebuild it from the ledger.
+        rebuild: Discard each partition's state once and rebuild it from the ledger.
         faults: A test hook; see `FAULT_POINTS` in `runtime/interfaces.py`.
     """
 
@@ -82,13 +82,13 @@ class TransactionalEngine:
         settings: ProcessorSettings,
         state_machine: StateMachineFactory,
         *,
-        refold: bool = False,
+        rebuild: bool = False,
         faults: Faults = no_faults,
     ) -> None:
         self._kafka = kafka
         self._settings = settings
         self._faults = faults
-        self._to_rebuild = set(range(kafka.partitions)) if refold else set[int]()
+        self._to_rebuild = set(range(kafka.partitions)) if rebuild else set[int]()
         self._stopping = threading.Event()
         self._pool = ThreadPoolExecutor(max_workers=max(4, kafka.partitions), thread_name_prefix="amends-checkpoint")
         self._driver = PartitionDriver(kafka, settings)
@@ -131,7 +131,7 @@ class TransactionalEngine:
                     self._serve()
                 except InterruptedTakeoverError:
                     return
-                except (KafkaFault, CheckpointRefusedError, EmissionLostError, StorageLostError) as fault:
+                except (KafkaFault, CheckpointRefusedError, OutputLostError, StorageLostError) as fault:
                     self._count_fault(fault)
         finally:
             self._drop_all()
@@ -283,7 +283,7 @@ class TransactionalEngine:
             gc.collect()
         moved = [partition for partition in partitions if partition not in unmoved]
         self._report(taking=tuple(partitions))
-        taken = self._recovery.take(self._consumer, moved, refold=frozenset(self._to_rebuild)) if moved else []
+        taken = self._recovery.take(self._consumer, moved, rebuild=frozenset(self._to_rebuild)) if moved else []
         # The unmoved partitions return only now, or the watchdog would take their wait for a stall.
         self._writers = self._writers | self._set_aside
         self._set_aside = {}
@@ -329,7 +329,7 @@ class TransactionalEngine:
                 self._set_aside |= {
                     w.topic_partition.partition: self._writers.pop(w.topic_partition.partition) for w in writers
                 }
-        except (CheckpointRefusedError, EmissionLostError, KafkaFault, TimeoutError) as fault:
+        except (CheckpointRefusedError, OutputLostError, KafkaFault, TimeoutError) as fault:
             logger.warning(
                 "the final checkpoint of partitions %s failed: %s",
                 format_ranges(p.partition for p in topic_partitions),

@@ -77,11 +77,11 @@ class TransactionalRecovery:
     progressed: Callable[[int], bool]
 
     def take(
-        self, consumer: GroupConsumer, partitions: Sequence[int], *, refold: frozenset[int]
+        self, consumer: GroupConsumer, partitions: Sequence[int], *, rebuild: frozenset[int]
     ) -> list[RecoveredPartition]:
         """Recover the partitions, blocking until their changelogs have been read.
 
-        The partitions in `refold` discard their state and start from the beginning of the ledger.
+        The partitions in `rebuild` discard their state and start from the beginning of the ledger.
 
         Raises:
             LedgerHoleError: Events that were never applied are missing from the ledger, or it has other offsets.
@@ -90,15 +90,15 @@ class TransactionalRecovery:
             InterruptedTakeoverError: `progressed` returned False.
             KafkaFault: A broker request failed. The recovery can be retried.
         """
-        require_known_ledger(self.kafka, TRANSACTIONS, partitions, refold)
+        require_known_ledger(self.kafka, TRANSACTIONS, partitions, rebuild)
         self.progressed(0)
         checkpointers = self._initialised(partitions)
         state_machines: dict[int, PartitionStateMachine] = {}
         try:
-            starts, without_offset = self._starts(consumer, partitions, refold)
+            starts, without_offset = self._starts(consumer, partitions, rebuild)
             state_machines = {partition: self.make_state_machine(partition) for partition in partitions}
-            leftovers, with_state = self._restore(state_machines, refold)
-            rebuilt = (refold | without_offset - with_state) & state_machines.keys()
+            leftovers, with_state = self._restore(state_machines, rebuild)
+            rebuilt = (rebuild | without_offset - with_state) & state_machines.keys()
             self._recall({partition: state_machines[partition] for partition in rebuilt}, starts)
             with gc_disabled():
                 for partition, state_machine in state_machines.items():
@@ -150,21 +150,21 @@ class TransactionalRecovery:
             self._initialise(late, tries - 1)
 
     def _starts(
-        self, consumer: GroupConsumer, partitions: Sequence[int], refold: frozenset[int]
+        self, consumer: GroupConsumer, partitions: Sequence[int], rebuild: frozenset[int]
     ) -> tuple[dict[int, int], frozenset[int]]:
-        """Return each partition's next offset, and the partitions outside `refold` that have no committed offset."""
+        """Return each partition's next offset, and the partitions outside `rebuild` that have no committed offset."""
         tps = {p: TopicPartition(self.kafka.topics.ledger, p) for p in partitions}
         committed = consumer.committed(tps.values())
         starts: dict[int, int] = {}
         for partition, tp in tps.items():
             first, end = consumer.watermarks(tp)
             self.progressed(0)
-            kept = None if partition in refold else committed.get(tp)
+            kept = None if partition in rebuild else committed.get(tp)
             starts[partition] = first_offset(partition, kept, first, end)
-        return starts, frozenset(p for p, tp in tps.items() if tp not in committed) - refold
+        return starts, frozenset(p for p, tp in tps.items() if tp not in committed) - rebuild
 
     def _restore(
-        self, state_machines: dict[int, PartitionStateMachine], refold: frozenset[int]
+        self, state_machines: dict[int, PartitionStateMachine], rebuild: frozenset[int]
     ) -> tuple[dict[int, set[bytes]], frozenset[int]]:
         """Load the changelog into the state machines.
 
@@ -177,7 +177,7 @@ class TransactionalRecovery:
         kafka = self.kafka.model_copy(update={"options": options})
         began_at = time.monotonic()
         deadline = RestoreDeadline(
-            state_machines.keys() - refold, lambda: read_tombstone_retention_ms(self.kafka, topic)
+            state_machines.keys() - rebuild, lambda: read_tombstone_retention_ms(self.kafka, topic)
         )
         with PartitionReader(bulk_read_settings(kafka)) as reader, gc_disabled():
             ends = reader.ends(topic, state_machines)
@@ -187,7 +187,7 @@ class TransactionalRecovery:
                     state = {record.key: record.value for record in run if record.key is not None}
                     if state:
                         with_state.add(partition)
-                    if partition in refold:
+                    if partition in rebuild:
                         leftovers[partition].update(state)
                         leftovers[partition].difference_update(key for key, value in state.items() if value is None)
                         continue

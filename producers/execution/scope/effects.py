@@ -60,7 +60,7 @@ from amends.producers.model.effects import (
 )
 from amends.producers.model.ledger import AsksProcessors, ChecksOffsets, History, KnownJob
 from amends.producers.model.outcome import not_executed
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import SALT_SUFFIX, digest
@@ -103,12 +103,12 @@ class Scope:
 
     def __init__(self, opening: Opening, process: Process) -> None:
         self.opening = opening
-        self.terms = opening.terms
+        self.config = opening.config
         self.process_id = _process_id
         self.is_left = False  # the block has ended; it would miss a rollback, so it starts no calls or children
         self.secrets: set[str] = set()  # from all calls, because an error can surface far from the call with the secret
         self.reported_contracts: set[bytes] = set()  # those that `on_contract` has been shown
-        self.standing_within_ms = opening.terms.standing_within_ms
+        self.standing_within_ms = opening.config.standing_within_ms
         self._process = process
         self._ledger = process.ledger
         self._checker = self._ledger if isinstance(self._ledger, ChecksOffsets) else None
@@ -176,7 +176,7 @@ class Scope:
         if type(effect) is ReadOthers:
             return LATER if effect.surely or self.events.others.may_write else ()
         if isinstance(effect, QueueEvent):
-            return self.events.queue(effect.fact)
+            return self.events.queue(effect.event)
         if isinstance(effect, AdmitAgain):
             return self.events.admit_again(effect)
         if isinstance(effect, LoadHistory):
@@ -187,15 +187,15 @@ class Scope:
     def perform(self, effect: Effect) -> Any:
         """Perform `effect`, blocking this thread if necessary."""
         if type(effect) is WriteEvent:
-            write = self._ledger.write(self.events.outgoing(effect.fact))
-            answer = self.events.written(effect.fact, write)
-            if effect.fact.status is StepStatus.STARTED and (started := self._find_call_to_check(effect, write)):
+            write = self._ledger.write(self.events.outgoing(effect.event))
+            answer = self.events.written(effect.event, write)
+            if effect.event.status is StepStatus.STARTED and (started := self._find_call_to_check(effect, write)):
                 self._refuse_call(started, self._find_offset_problem())
             return answer
         if (answer := self.at_once_or_later(effect)) is not LATER:
             return answer
         if isinstance(effect, Follow):
-            self._unfollow = self._ledger.follow(self.terms.workflow_id, self.events.observe_status)
+            self._unfollow = self._ledger.follow(self.config.workflow_id, self.events.observe_status)
             return None
         if (late_start := self.late_start) is not None and isinstance(effect, AwaitStatus):
             late_start.run()
@@ -213,20 +213,20 @@ class Scope:
         if isinstance(effect, AskPreflight):
             return _run_check(partial(_call_within, effect) if effect.within_ms else effect.check)
         if isinstance(effect, FindJob):
-            return self._find_job(effect.workflow_id or self.terms.workflow_id)
+            return self._find_job(effect.workflow_id or self.config.workflow_id)
         assert isinstance(effect, ReadLastStatus), effect
         return self._read_last_status(effect)
 
     async def perform_async(self, effect: Effect) -> Any:
         """Perform an effect for which `at_once_or_later` returned LATER."""
         if isinstance(effect, WriteEvent):
-            write = await self._ledger.write_async(self.events.outgoing(effect.fact))
-            answer = self.events.written(effect.fact, write)
-            if effect.fact.status is StepStatus.STARTED and (started := self._find_call_to_check(effect, write)):
+            write = await self._ledger.write_async(self.events.outgoing(effect.event))
+            answer = self.events.written(effect.event, write)
+            if effect.event.status is StepStatus.STARTED and (started := self._find_call_to_check(effect, write)):
                 self._refuse_call(started, await asyncio.to_thread(self._find_offset_problem))
             return answer
         if isinstance(effect, Follow):
-            self._unfollow = await self._ledger.follow_async(self.terms.workflow_id, self.events.observe_status)
+            self._unfollow = await self._ledger.follow_async(self.config.workflow_id, self.events.observe_status)
             return None
         if (late_start := self.late_start) is not None and isinstance(effect, AwaitStatus):
             await in_own_thread(late_start.run)
@@ -249,7 +249,7 @@ class Scope:
 
         Raises if its offset already shows that, because nothing would undo the call.
         """
-        event = effect.fact
+        event = effect.event
         if type(write) is not Acknowledged or type(event) is not StepEvent:
             return None
         if write.offset <= event.workflow_offset:
@@ -267,7 +267,7 @@ class Scope:
         self.events.queue(not_executed(started, "the ledger's offsets have changed", clock.wall_ms()))
 
     def _find_offset_problem(self) -> str:
-        return "" if self._checker is None else self._checker.find_offset_problem(self.terms.workflow_id)
+        return "" if self._checker is None else self._checker.find_offset_problem(self.config.workflow_id)
 
     def _awaits_start(self, effect: Look) -> bool:
         if isinstance(effect, AwaitProcessed):
@@ -287,24 +287,24 @@ class Scope:
     def _require_known_ledger(self) -> None:
         """Raise if processors refuse this ledger. Asking only after their silence keeps the check off every start."""
         if self.events.starts is not None:
-            self.events.starts.restrict(self.terms.workflow_id)
+            self.events.starts.restrict(self.config.workflow_id)
         if problem := self._find_offset_problem():
-            raise error_messages.ledger_replaced(self.terms.workflow_id, problem)
+            raise error_messages.ledger_replaced(self.config.workflow_id, problem)
 
-    def _read_last_status(self, effect: ReadLastStatus) -> WorkflowEcho | None:
+    def _read_last_status(self, effect: ReadLastStatus) -> StatusRecord | None:
         if effect.workflow_id or self.opening.exclusive is None:
-            return self._ledger.last_status(effect.workflow_id or self.terms.workflow_id)
+            return self._ledger.last_status(effect.workflow_id or self.config.workflow_id)
         # This raises if the processor is down. A STARTED would end the task's pause later, with nobody to continue.
-        return TaskLookup(self._ledger, self.standing_within_ms).find(self.terms.workflow_id, self.opening.thread)
+        return TaskLookup(self._ledger, self.standing_within_ms).find(self.config.workflow_id, self.opening.thread)
 
     def _read_history(self, effect: ReadHistory) -> History:
-        return self._ledger.history(effect.workflow_id or self.terms.workflow_id, effect.from_offset, effect.to_offset)
+        return self._ledger.history(effect.workflow_id or self.config.workflow_id, effect.from_offset, effect.to_offset)
 
     def _looked_for(self, effect: Look) -> tuple[Callable[[], Any], int]:
         if isinstance(effect, AwaitStatus):
             return self.status.if_confirmed, self.standing_within_ms
         if isinstance(effect, AwaitPendingWrites):
-            return (lambda: True if not self.events.outbox else None), effect.within_ms or self.terms.owed_within_ms
+            return (lambda: True if not self.events.outbox else None), effect.within_ms or self.config.owed_within_ms
         if isinstance(effect, AwaitProcessed):
             offset = effect.offset
             return (lambda: self.status.if_processed(offset)), effect.within_ms
@@ -319,7 +319,7 @@ class Scope:
             as_of = self.events.acknowledged_to if effect.offset is None else effect.offset
             closed = self.status.if_rollback_finished if effect.whole else self.status.if_plan_closed
             return (lambda: closed(epoch, as_of)), effect.within_ms
-        return (lambda: self.status.if_ended(epoch)), effect.within_ms or self.terms.confirm_within_ms
+        return (lambda: self.status.if_ended(epoch)), effect.within_ms or self.config.confirm_within_ms
 
     def _wait_result(self, effect: Effect, found: Any) -> Any:
         if isinstance(effect, AwaitPendingWrites):
@@ -336,7 +336,7 @@ class Scope:
             self.has_referred = True
             self.events.call_log.replay.note(None)
             finished = self.events.call_log.children.offset_range(child_id)
-        return reference_flow(self.terms, finished, self.events.deletion or self.events.deletion_before)
+        return reference_flow(self.config, finished, self.events.deletion or self.events.deletion_before)
 
     def adopt(self, child: Scope) -> None:
         """Register a child started inside this scope, so that it learns of this workflow's rollbacks immediately."""
@@ -403,9 +403,9 @@ class Scope:
     def require_open(self) -> None:
         """Raise an `AmendsError` if this scope must start no more work, because it has ended or was inherited."""
         if self.process_id != _process_id:
-            raise error_messages.another_process(self.terms.workflow_id)
+            raise error_messages.another_process(self.config.workflow_id)
         if self.is_left:
-            raise error_messages.left(self.terms.workflow_id, self.status.latest)
+            raise error_messages.left(self.config.workflow_id, self.status.latest)
 
     def inherited(self) -> bool:
         """Return whether this process is a fork of the one that opened the scope, and so must not act for it."""

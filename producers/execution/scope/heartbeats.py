@@ -58,7 +58,7 @@ class Heartbeats:
         self.sent_at_ms = 0
         self.attempts: dict[str, OpenAttempt] = {}
         self._opening = opening
-        self._terms = opening.terms
+        self._config = opening.config
         self._status = status
         self._lock = lock
         self._calls_until_ms = 0  # when the most recent call would count as hung
@@ -68,7 +68,7 @@ class Heartbeats:
 
     def begin(self, started: StepEvent, lease_ms: int, now_ms: int) -> None:
         """Keep an attempt alive from now on. The caller holds the lock."""
-        until_ms = self._calls_until_ms = now_ms + max(lease_ms, self._terms.call_max_ms)
+        until_ms = self._calls_until_ms = now_ms + max(lease_ms, self._config.call_max_ms)
         self.attempts[started.attempt] = OpenAttempt(started, lease_ms, now_ms, until_ms)
 
     def may_take(self, attempt: str, timeout_ms: int) -> None:
@@ -109,7 +109,7 @@ class Heartbeats:
 
     def is_resting(self, now_ms: int) -> bool:
         """Return whether the scope is open, with no call and no heartbeat due. It takes no lock, so it is cheap."""
-        return self.alive and not self.attempts and (now_ms - self.sent_at_ms) * 3 < self._terms.lease_ms
+        return self.alive and not self.attempts and (now_ms - self.sent_at_ms) * 3 < self._config.lease_ms
 
     def due(self, now_ms: int, wall_ms: int) -> list[OutboxEvent]:
         """Return the heartbeats that are due. The heartbeat thread calls this.
@@ -129,7 +129,12 @@ class Heartbeats:
                 elif (now_ms - attempt.beat_at_ms) * 3 >= attempt.lease_ms:
                     attempt.beat_at_ms = now_ms
                     due.append(build_step_heartbeat(attempt.started, wall_ms))
-            if not due and not hangs and not self.is_pausing and (now_ms - self.sent_at_ms) * 3 >= self._terms.lease_ms:
+            if (
+                not due
+                and not hangs
+                and not self.is_pausing
+                and (now_ms - self.sent_at_ms) * 3 >= self._config.lease_ms
+            ):
                 due.extend(self.of_agent(wall_ms))
             if due:
                 self.sent_at_ms = now_ms
@@ -144,7 +149,7 @@ class Heartbeats:
     def _hangs(self, now_ms: int) -> bool:
         """Return whether the scope has written nothing for a lease because a call in it or in a child is hung."""
         with self._lock:
-            is_silent = now_ms - self.sent_at_ms >= self._terms.lease_ms
+            is_silent = now_ms - self.sent_at_ms >= self._config.lease_ms
             hangs = any(now_ms >= attempt.until_ms for attempt in self.attempts.values())
         return is_silent and (hangs or self._children_hang(now_ms))
 
@@ -157,11 +162,11 @@ class Heartbeats:
         if status is None and (self._opening.acquires or self._opening.retries):
             return []  # it would show a dead owner as alive
         if status is None:
-            return [unanswered_heartbeat(self._terms, self._opening.instance, wall_ms)]
+            return [unanswered_heartbeat(self._config, self._opening.instance, wall_ms)]
         running = status.phase in (Phase.RUNNING, Phase.FINISHING) or status.stopped
         if not running or not owns_workflow(self._opening, started_offset, status):
             return []
-        return [heartbeat(self._terms, status, self._opening.instance, wall_ms)]
+        return [heartbeat(self._config, status, self._opening.instance, wall_ms)]
 
     def on_written(self, write: Write) -> None:
         """Handle the result of a heartbeat write. If it was not acknowledged, the next one is due at once."""
@@ -171,6 +176,6 @@ class Heartbeats:
     def shortest_lease_ms(self) -> int:
         """Return the shortest lease among the workflow and its running attempts."""
         if not self.attempts:
-            return self._terms.lease_ms
+            return self._config.lease_ms
         with self._lock:
-            return min([self._terms.lease_ms, *(attempt.lease_ms for attempt in self.attempts.values())])
+            return min([self._config.lease_ms, *(attempt.lease_ms for attempt in self.attempts.values())])

@@ -9,12 +9,12 @@ from amends.producers.flows.approval import is_about
 from amends.producers.flows.child_workflows import with_parent_rollback
 from amends.producers.flows.lifecycle import Opening
 from amends.producers.model.effects import AwaitApproval, AwaitReport, StatusView
-from amends.producers.model.error_messages import TURNED_PHASES, older_processor
+from amends.producers.model.error_messages import ROLLBACK_PHASES, older_processor
 from amends.producers.model.rollback_report import is_rollback_over, with_unread_calls
 from amends.producers.model.savepoints import LedgerPosition
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import ABANDONED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.keys import SALT_SUFFIX
 from amends.schemas.rules.abandoned_calls import steps_in
 from amends.schemas.rules.approvals import ApprovalState
@@ -22,7 +22,7 @@ from amends.schemas.rules.versions import CURRENT_RULES, read_rules
 
 EARLY_STATUSES_MAX = 64
 
-_OVER = frozenset({Phase.SUCCEEDED, *TURNED_PHASES})
+_OVER = frozenset({Phase.SUCCEEDED, *ROLLBACK_PHASES})
 
 
 class StatusTracker:
@@ -45,7 +45,7 @@ class StatusTracker:
         self._opening = opening
         self._is_processor_older = False
         self._lock = lock
-        self._early: tuple[WorkflowEcho, ...] = ()  # records that arrived before STARTED was acknowledged
+        self._early: tuple[StatusRecord, ...] = ()  # records that arrived before STARTED was acknowledged
         self._known_epoch: int | None = None  # the latest epoch that the agent knows about
         self._called_to = -1  # the highest offset of an event that says that a call may have had an effect
         self._continued_in = -1  # the epoch in which it last continued after a rollback
@@ -59,7 +59,7 @@ class StatusTracker:
 
     # --- changes, for which the caller holds the lock ---------------------------------------------------------------
 
-    def mark_started(self, offset: int) -> tuple[WorkflowEcho, ...]:
+    def mark_started(self, offset: int) -> tuple[StatusRecord, ...]:
         """Note the offset of the scope's STARTED, and return the records that have waited for it."""
         self.started_offset = offset
         early, self._early = self._early, ()
@@ -71,7 +71,7 @@ class StatusTracker:
         self.started_offset = None
         self._known_epoch = None
 
-    def admit(self, record: WorkflowEcho) -> bool:
+    def admit(self, record: StatusRecord) -> bool:
         """Return whether to apply a record, which must not be stale, predate STARTED or belong to another run.
 
         A record that arrives before STARTED is acknowledged cannot be judged yet, and is kept for `mark_started`.
@@ -86,7 +86,7 @@ class StatusTracker:
             return record.answers_offset >= started_offset
         return record.workflow_offset == self.latest.workflow_offset
 
-    def apply(self, record: WorkflowEcho) -> None:
+    def apply(self, record: StatusRecord) -> None:
         """Make an admitted record the current status. Call `notify` after releasing the lock.
 
         If an older processor has applied STARTED, the run lacks this release's rules even after that one is replaced.
@@ -105,7 +105,7 @@ class StatusTracker:
         if offset > self._called_to:
             self._called_to = offset
             status = self.latest
-            if status is not None and self.folded_to < offset and (status.phase in TURNED_PHASES or not status.known):
+            if status is not None and self.folded_to < offset and (status.phase in ROLLBACK_PHASES or not status.known):
                 self.latest = with_unread_calls(status)
 
     def note_started(self, offset: int) -> None:
@@ -113,7 +113,7 @@ class StatusTracker:
         if self.latest is not None and self.latest.known and self.latest.phase is Phase.RUNNING:
             self._called_to = max(self._called_to, offset)
 
-    def _build_view(self, record: WorkflowEcho) -> StatusView:
+    def _build_view(self, record: StatusRecord) -> StatusView:
         if self._known_epoch is None:
             self._known_epoch = record.epoch
         is_foreign = record.owner not in ("", self._opening.instance)
@@ -184,7 +184,7 @@ class StatusTracker:
     def if_confirmed(self) -> StatusView | None:
         """A processor has confirmed STARTED. Raises `LedgerUnavailable` if it is older than this process."""
         if self._is_processor_older:
-            raise older_processor(self._opening.terms.workflow_id)
+            raise older_processor(self._opening.config.workflow_id)
         return self.latest
 
     def if_processed(self, offset: int) -> StatusView | None:

@@ -21,7 +21,7 @@ from amends.integrations.agents import ToolCall, answering
 from amends.integrations.tool_loop.state import State, parse_state
 from amends.producers import Story, Succeeded, Unconfirmed, default_runtime, look_up_async
 from amends.producers.extension import WorkflowHandle
-from amends.producers.extension.model import TURNED_PHASES
+from amends.producers.extension.model import ROLLBACK_PHASES
 from amends.schemas.commands import Phase
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import AlreadyRunning, AmendsError, Fault
@@ -110,7 +110,7 @@ class Session:
             raise error
         ended = None
         if is_resuming and (found := await look_up_async(self._run.workflow_id)) is not None:
-            if found.phase in TURNED_PHASES:
+            if found.phase in ROLLBACK_PHASES:
                 ended = self._build_ended("rolled_back", "", found.story)
             elif found.phase is not Phase.RUNNING and not await asyncio.to_thread(
                 self._protection._has_answered, self._run.workflow_id
@@ -138,7 +138,7 @@ class Session:
     def must_stop(self) -> bool:
         """Whether the task is being rolled back, or its run has been stopped."""
         status = None if self._handle is None else self._handle.status
-        return self._run.stopped is not None or (status is not None and status.phase in TURNED_PHASES)
+        return self._run.stopped is not None or (status is not None and status.phase in ROLLBACK_PHASES)
 
     def take(self, request: Call) -> bool:
         """Give a request's outcome to the call that waits for it, and return whether there is one."""

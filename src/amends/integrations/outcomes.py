@@ -19,7 +19,7 @@ from amends.producers.extension.model import Request, Work, decoded_contract, re
 from amends.schemas.attributes.chats import ROLLED_BACK_AT
 from amends.schemas.attributes.undo_requests import UNDONE_BY
 from amends.schemas.attributes.workflows import PAUSED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent
 from amends.schemas.rules.interrupted_turns import is_answered, is_interrupted
@@ -129,7 +129,7 @@ def _is_undone(work: Work) -> bool:
     return any(each is work.own or int(each.attributes.get(ROLLED_BACK_AT, 0)) >= began_ms for each in undone)
 
 
-def _classify(task: WorkflowEcho) -> str:
+def _classify(task: StatusRecord) -> str:
     if is_answered(task):
         return "answered"
     if is_interrupted(task):

@@ -30,8 +30,8 @@ app = typer.Typer(add_completion=False)
 LISTED_MAX = 12
 SQL = "sql"
 REWIND = "rewind"
-SCENES = (*DEMO_SCENARIOS, trip.NAME, SQL, REWIND)
-NAMES = ", ".join(SCENES)
+SCENARIO_NAMES = (*DEMO_SCENARIOS, trip.NAME, SQL, REWIND)
+NAMES = ", ".join(SCENARIO_NAMES)
 DEFAULT = "killed"
 
 type Provider = AbstractContextManager[Servers]
@@ -81,7 +81,7 @@ def demo(
     """
     if scene is not None and seed is not None:
         raise typer.BadParameter("--seed generates its own scenario: give only one of --scene and --seed")
-    if scene is not None and scene not in SCENES:
+    if scene is not None and scene not in SCENARIO_NAMES:
         raise typer.BadParameter(f"unknown scenario {scene!r}: the scenarios are {NAMES}", param_hint="--scene")
     if console and (scene not in (None, REWIND) or seed is not None or attach):
         raise typer.BadParameter("--console runs its own scenario: leave out --scene, --seed and --attach")
@@ -124,10 +124,13 @@ def _begin(provider: Provider, title: str, *, several: bool = False) -> Iterator
         yield both, timeline
 
 
-def run(scene: DemoScenario, provider: Provider) -> list[str]:
+def run(scenario: DemoScenario, provider: Provider) -> list[str]:
     """Start the servers, run the scenario, print the report and return the problems found."""
-    with _begin(provider, f"Scenario {scene.name}. {scene.title}", several=scene.orders > 1) as (both, timeline):
-        ending = run_scenario(scene, both, timeline)
+    with _begin(provider, f"Scenario {scenario.name}. {scenario.title}", several=scenario.orders > 1) as (
+        both,
+        timeline,
+    ):
+        ending = run_scenario(scenario, both, timeline)
     print_report(ending, timeline)
     return ending.problems
 
@@ -160,9 +163,9 @@ def run_rewind(port: int, attended: bool, provider: Provider) -> list[str]:
         return rewind.run_rewind(both, timeline, port, attended=attended)
 
 
-def _require_psycopg(scene: str) -> None:
+def _require_psycopg(scenario: str) -> None:
     if importlib.util.find_spec("psycopg") is None:
-        raise ServerUnavailable(f"the scenario {scene} needs the `postgres` extra: {install_command('postgres')}")
+        raise ServerUnavailable(f"the scenario {scenario} needs the `postgres` extra: {install_command('postgres')}")
 
 
 def run_console(port: int, provider: Provider) -> list[str]:
@@ -174,13 +177,13 @@ def run_console(port: int, provider: Provider) -> list[str]:
     return ending.problems
 
 
-def run_attached(scene: DemoScenario, *, kafka: str | None = None) -> list[str]:
+def run_attached(scenario: DemoScenario, *, kafka: str | None = None) -> list[str]:
     """Run the scenario against running components and return the problems found. Raises SettingsWrong."""
-    timeline = Timeline(several=scene.orders > 1)
-    timeline.line(f"Scenario {scene.name}. {scene.title}\n")
+    timeline = Timeline(several=scenario.orders > 1)
+    timeline.line(f"Scenario {scenario.name}. {scenario.title}\n")
     settings = load_kafka_settings(kafka)
     timeline.say("demo", f"Kafka at {settings.bootstrap_servers}, topics {settings.topic_prefix}.*")
-    ending = run_attached_scenario(scene, settings, timeline)
+    ending = run_attached_scenario(scenario, settings, timeline)
     print_report(ending, timeline)
     return ending.problems
 

@@ -13,7 +13,7 @@ from amends.compensators.core.idempotency_registry import MemoryRegistry
 from amends.compensators.execution.handler_runner import Handlers, PastStep, StepGone, build_past_step
 from amends.producers.extension.model import Acknowledged, History
 from amends.schemas.commands import Command
-from amends.schemas.facts import Fact, Failure, Resolution, StepEvent
+from amends.schemas.facts import Failure, LedgerEvent, Resolution, StepEvent
 from amends.testing._clock import SkippingClock
 from amends.testing._faults import OF_UNDOS, Fault, FaultPlan
 
@@ -21,8 +21,8 @@ from amends.testing._faults import OF_UNDOS, Fault, FaultPlan
 class Ledger(Protocol):
     """What a compensator needs of a ledger."""
 
-    def append(self, event: Fact) -> Acknowledged: ...
-    def event(self, offset: int) -> Fact: ...
+    def append(self, event: LedgerEvent) -> Acknowledged: ...
+    def event(self, offset: int) -> LedgerEvent: ...
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History: ...
 
 
@@ -55,9 +55,9 @@ class CommandExecutor:
             case effects.Settle():
                 return self.registry.settle_now(effect.key, effect.attempt, effect.fence, effect.state, effect.closing)
             case effects.Write():
-                return self._write(effect.facts)
+                return self._write(effect.events)
             case effects.Send():
-                sent += self._write(effect.facts)
+                sent += self._write(effect.events)
                 return None
             case effects.AwaitSent():
                 answers = tuple(sent)
@@ -65,7 +65,7 @@ class CommandExecutor:
                 return answers
             case effects.ReadBack():
                 history = self.ledger.history(workflow_id, effect.from_offset, effect.to_offset)
-                return tuple(effects.LedgerEvent(offset, event) for offset, event in history)
+                return tuple(effects.LedgerEntry(offset, event) for offset, event in history)
             case effects.ReadClock():
                 return self.clock.elapsed_ms()
             case effects.ReadWallClock():
@@ -84,7 +84,7 @@ class CommandExecutor:
                 await self.sleep(effect.duration_ms)
                 return None
 
-    def _write(self, events: tuple[Fact, ...]) -> tuple[effects.Written, ...]:
+    def _write(self, events: tuple[LedgerEvent, ...]) -> tuple[effects.Written, ...]:
         return tuple(effects.Written(self.ledger.append(event).offset) for event in events)
 
     async def _call_undo(self, effect: effects.CallUndo) -> effects.CallAnswer:

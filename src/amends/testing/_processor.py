@@ -12,8 +12,8 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import Headers, OutputRecord
 from amends.processors.state_machine.partition import Partition
 from amends.producers.extension.model import Acknowledged, History, Listener
-from amends.schemas.commands import Command, Incident, WorkflowEcho
-from amends.schemas.facts import Fact
+from amends.schemas.commands import Command, Incident, StatusRecord
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.rules.lookups import LOOKUP_KEY, Lookup, ranges_to_read
 from amends.schemas.serialization.codec import decode, encode
 from amends.schemas.topics import Topics
@@ -30,7 +30,7 @@ class Record:
     appended_at_ms: int
     key: bytes
     value: bytes
-    event: Fact
+    event: LedgerEvent
     headers: Headers = ()
 
 
@@ -41,27 +41,27 @@ class _EveryLane(frozenset[str]):
 
 def take_outputs(
     partition: Partition, records: Sequence[Record], now_ms: int
-) -> Iterator[WorkflowEcho | Incident | Command | Fact | OutputRecord]:
+) -> Iterator[StatusRecord | Incident | Command | LedgerEvent | OutputRecord]:
     """Serve the partition's replays from `records`, as an engine does, and yield its decoded outputs.
 
     Events for the ledger come last, because appending them produces newer outputs.
     """
-    while (replay := partition.refolding()) is not None:
+    while (replay := partition.next_replay()) is not None:
         replay.begins_at(0)
         for first, last in ranges_to_read(replay.from_offset, replay.to_offset, replay.skips):
             for record in records[first : last + 1]:
                 replay.take(record)
-        partition.refolded(replay)
-    events: list[Fact] = []
+        partition.finish_replay(replay)
+    events: list[LedgerEvent] = []
     for output in partition.outputs(now_ms):
         if output.topic == Topics().status:  # the answer to a lookup
             yield output
             continue
         sent = None if output.value is None else decode(output.value)
-        if isinstance(sent, WorkflowEcho | Incident | Command):
+        if isinstance(sent, StatusRecord | Incident | Command):
             yield sent
         elif sent is not None and output.topic == Topics().ledger:
-            events.append(cast("Fact", sent))
+            events.append(cast("LedgerEvent", sent))
     yield from events
 
 
@@ -80,16 +80,16 @@ class Processor:
         self._evicted_at_ms = clock.wall_ms()
         self._lock = threading.RLock()
         self._records: list[Record] = []
-        self._statuses: dict[str, WorkflowEcho] = {}
+        self._statuses: dict[str, StatusRecord] = {}
         self._incidents: dict[str, Incident] = {}
         self._listeners: dict[str, list[Listener]] = defaultdict(list)
 
-    def append(self, event: Fact, key: bytes | None = None) -> Acknowledged:
+    def append(self, event: LedgerEvent, key: bytes | None = None) -> Acknowledged:
         """Write an event, by default under its workflow's id. It is encoded and decoded as it is on Kafka."""
         value = encode(event)
         with self._lock:
             key = key or event.workflow_id.encode() or LOOKUP_KEY
-            read = cast("Fact", decode(value))
+            read = cast("LedgerEvent", decode(value))
             record = Record(len(self._records), self._clock.wall_ms(), key, value, read)
             self._records.append(record)
             self._partition.apply_record(record)
@@ -100,12 +100,12 @@ class Processor:
         """Do what has become due since the last event."""
         with self._lock:
             for timeout in self._partition.timeouts(self._clock.wall_ms()):
-                self.append(cast("Fact", decode(timeout.value)))
+                self.append(cast("LedgerEvent", decode(timeout.value)))
             self._deliver()
 
     def _deliver(self) -> None:
         for sent in take_outputs(self._partition, self._records, self._clock.wall_ms()):
-            if isinstance(sent, WorkflowEcho):
+            if isinstance(sent, StatusRecord):
                 self._statuses[sent.workflow_id] = sent
                 for listener in tuple(self._listeners[sent.workflow_id]):
                     listener(sent)
@@ -152,7 +152,7 @@ class Processor:
             self.append(lookup.as_event(self._clock.wall_ms()))
             return self._answers.pop()
 
-    def event(self, offset: int) -> Fact:
+    def event(self, offset: int) -> LedgerEvent:
         return self._records[offset].event
 
     def records(self, workflow_id: str | None = None) -> list[Record]:
@@ -166,7 +166,7 @@ class Processor:
             records = self._records[max(0, from_offset) : to_offset + 1]
         return tuple((each.offset, each.event) for each in records if each.event.workflow_id == workflow_id)
 
-    def statuses(self) -> dict[str, WorkflowEcho]:
+    def statuses(self) -> dict[str, StatusRecord]:
         """Return the latest status record of each workflow id."""
         with self._lock:
             return dict(self._statuses)

@@ -17,8 +17,8 @@ from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.dispatch import plan_request
 from amends.producers import ProducerSettings, Runtime, use, workflow
-from amends.schemas.commands import Incident, Phase, WorkflowEcho
-from amends.schemas.facts import Fact, UndoEvent, UndoStatus
+from amends.schemas.commands import Incident, Phase, StatusRecord
+from amends.schemas.facts import LedgerEvent, UndoEvent, UndoStatus
 from amends.schemas.payload.codec import encode_payload
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import DECISION_NAMES, decision_names
@@ -232,7 +232,7 @@ class Sandbox:
         """Return the ids of all workflows, oldest first."""
         return list(self._parts.processor.statuses())
 
-    def status(self, id: str = "test") -> WorkflowEcho:
+    def status(self, id: str = "test") -> StatusRecord:
         """Return a workflow's latest status record. Raises `LookupError` for an unknown id."""
         statuses = self._parts.processor.statuses()
         if id not in statuses:
@@ -253,7 +253,7 @@ class Sandbox:
         """Return the lanes that the calls so far need for their undos and probes, each with its tools."""
         return {lane: sorted(tools) for lane, tools in sorted(self._parts.runtime.lanes.items())}
 
-    def events(self, id: str | None = None) -> list[Fact]:
+    def events(self, id: str | None = None) -> list[LedgerEvent]:
         """Return the ledger's events, or those of one workflow, in order."""
         return [record.event for record in self._parts.processor.records(id)]
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 
 from amends.schemas.attributes.workflows import PAUSED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.abandoned_calls import Finding
 from amends.testing._agents import SandboxRuntime
 from amends.testing._clock import SkippingClock
@@ -72,13 +72,13 @@ class Scheduler:
                     self._skip_towards(due_ms)
                 self._work()
 
-    def _unsettled(self) -> list[WorkflowEcho]:
+    def _unsettled(self) -> list[StatusRecord]:
         running = self._runtime.running_ids()
         statuses = self._processor.statuses().values()
         running |= self._runtime.running_ids()  # another thread may have entered or left a block in between
         return [status for status in statuses if self._is_unsettled(status, running)]
 
-    def _is_unsettled(self, status: WorkflowEcho, running: set[str]) -> bool:
+    def _is_unsettled(self, status: StatusRecord, running: set[str]) -> bool:
         name = status.workflow_id
         if status.open_undos or status.phase is Phase.FINISHING:
             return True

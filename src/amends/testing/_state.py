@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
-from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, StatusRecord
 from amends.testing._processor import Processor
 
 
@@ -23,14 +23,14 @@ class SandboxState:
         found = self._processor.incidents()
         return [each for each in found if each.state is IncidentState.OPEN and workflow_id in (None, each.workflow_id)]
 
-    def status(self, workflow_id: str) -> WorkflowEcho | None:
+    def status(self, workflow_id: str) -> StatusRecord | None:
         return self._processor.statuses().get(workflow_id)
 
     def names(self, kind: str) -> Sequence[str]:
         """Return no names, so that a test can stop a tool or an agent before its first call."""
         return ()
 
-    def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
+    def statuses(self, wanted: WorkflowFilter) -> Sequence[StatusRecord]:
         return list(self._processor.statuses().values())
 
     def dead_letter(self, dead_letter_id: str) -> None:

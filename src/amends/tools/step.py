@@ -54,7 +54,7 @@ handled_step: ContextVar[Step | None] = ContextVar("amends_handled_step", defaul
 """In a compensator: the step of the running synchronous handler. A capture cannot take it as a parameter."""
 
 
-def step_from_facts(started: StepEvent, outcome: StepEvent | Resolution | None, *, key: str) -> Step:
+def step_from_events(started: StepEvent, outcome: StepEvent | Resolution | None, *, key: str) -> Step:
     """Build a `Step` from its ledger events.
 
     Args:

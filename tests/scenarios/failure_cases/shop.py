@@ -57,10 +57,10 @@ class ObservedLedger(ProcessedLedger):
     after: Callable[[int], None] = staticmethod(lambda number: None)
     count: int = 0
 
-    def _append(self, fact: StepEvent | WorkflowEvent) -> Acknowledged:
+    def _append(self, event: StepEvent | WorkflowEvent) -> Acknowledged:
         number, self.count = self.count, self.count + 1
         self.before(number)
-        written = super()._append(fact)
+        written = super()._append(event)
         self.after(number)
         return written
 
@@ -71,7 +71,7 @@ def cancel_by_a_person(workflow_id: str = "w") -> WorkflowEvent:
 
 
 def step_statuses(processed: ProcessedRuntime, workflow_id: str = "w") -> list[str]:
-    """What the fold knows of each call: the states of its attempts, joined."""
+    """What the processor knows of each call: the states of its attempts, joined."""
     found = processed.ledger.partition.workflow(workflow_id)
     assert found is not None
     return ["+".join(a.state.value for a in step.attempts) for step in found.steps]

@@ -169,7 +169,7 @@ async def test_an_outage_after_a_calls_effect_delays_its_outcome_or_leaves_the_s
 
 
 def cancelling(processed: ProcessedRuntime, moment: str) -> None:
-    """A person cancels the workflow before or after the agent's n-th fact, or inside of a call."""
+    """A person cancels the workflow before or after the agent's n-th event, or inside of a call."""
     ledger = cast(ObservedLedger, processed.ledger)
     when, _, which = moment.partition(" ")
 
@@ -185,10 +185,10 @@ def cancelling(processed: ProcessedRuntime, moment: str) -> None:
         ledger.after = strike
 
 
-FACTS_OF_AN_AGENT = 1 + 2 * len(ITEMS) + 1
+EVENTS_OF_AN_AGENT = 1 + 2 * len(ITEMS) + 1
 MOMENTS = [
-    *(f"after {n}" for n in range(FACTS_OF_AN_AGENT)),
-    *(f"before {n}" for n in range(1, FACTS_OF_AN_AGENT)),
+    *(f"after {n}" for n in range(EVENTS_OF_AN_AGENT)),
+    *(f"before {n}" for n in range(1, EVENTS_OF_AN_AGENT)),
     *(f"inside {item}" for item in ITEMS),
 ]
 
@@ -247,10 +247,10 @@ def test_a_secret_is_in_no_event_or_processor_output_and_its_call_is_undone(
         join(account, SECRET)
         raise ConnectionError(f"{SECRET} again")
     seen = Ledger(PartitionConfig(lanes=frozenset({"shop"})))
-    for fact in processed.ledger.all_facts():
-        assert isinstance(fact, StepEvent | WorkflowEvent) or type(fact).__name__ == "UndoEvent"
-        if isinstance(fact, StepEvent | WorkflowEvent):
-            seen.append(fact)
+    for event in processed.ledger.all_events():
+        assert isinstance(event, StepEvent | WorkflowEvent) or type(event).__name__ == "UndoEvent"
+        if isinstance(event, StepEvent | WorkflowEvent):
+            seen.append(event)
     seen.wait(120_000)
     seen.checkpoint()
     sent = [e.value or b"" for e in seen.raw] + [e.value or b"" for e in seen.entries] + list(seen.changelog.values())

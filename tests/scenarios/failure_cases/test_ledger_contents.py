@@ -14,7 +14,15 @@ from tests.support.record_samples import avro_body
 
 from amends.processors.transitions import reducer
 from amends.schemas.contract import Contract
-from amends.schemas.facts import Fact, StepEvent, StepStatus, UndoEvent, UndoStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.facts import (
+    LedgerEvent,
+    StepEvent,
+    StepStatus,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.serialization import released_schemas
 from amends.schemas.serialization.codec import WIRE_NAMES, Record, encode, fingerprint_of
 
@@ -47,12 +55,12 @@ def test_every_booking_of_a_loop_is_undone_in_reverse_order(count: int) -> None:
 def test_an_error_in_applying_a_workflows_event_is_an_incident_and_the_partition_continues(
     poisoned: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fold, bad = reducer.apply_event, ["intent", "outcome", "failure"][["first", "middle", "last"].index(poisoned)]
+    apply, bad = reducer.apply_event, ["intent", "outcome", "failure"][["first", "middle", "last"].index(poisoned)]
 
-    def raising(workflow: Any, fact: Fact, *rest: Any) -> None:
-        if fact.workflow_id == "poison" and fact.attributes.get("bad") == bad:
+    def raising(workflow: Any, event: LedgerEvent, *rest: Any) -> None:
+        if event.workflow_id == "poison" and event.attributes.get("bad") == bad:
             raise RuntimeError("a bug")
-        fold(workflow, fact, *rest)
+        apply(workflow, event, *rest)
 
     monkeypatch.setattr(reducer, "apply_event", raising)
     ledger = Ledger()
@@ -74,7 +82,7 @@ def test_an_error_in_applying_a_workflows_event_is_an_incident_and_the_partition
     ledger.workflow_id = "poison"
     assert ledger.phase in ("RUNNING", "TURNED")  # open, whatever is told of it later
     assert ledger.incidents()["poisoned"] == "OPEN"
-    letters = [emission for emission in ledger.raw if emission.topic == "dlq.amends.ledger"]
+    letters = [output for output in ledger.raw if output.topic == "dlq.amends.ledger"]
     assert [letter.value for letter in letters] == [e.value for e in ledger.entries if _is_bad(e, bad)]
 
 
@@ -110,13 +118,13 @@ def test_events_from_agents_and_compensators_of_any_release_are_applied_and_undo
     told = StepEvent("w", "x", "p1", 0, StepStatus.STARTED, "x", contract=write(contract), undo_arguments=b"{}")
     started = dataclasses.replace(told, side_effect_classification=contract.effect)
     ledger = Ledger()
-    for fact in (
+    for event in (
         WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", lease_ms=30_000),
         started,
         dataclasses.replace(told, status=StepStatus.SUCCEEDED, contract=None),
         WorkflowEvent("w", 0, WorkflowStatus.FAILED),
     ):
-        ledger.append(None, raw=write(fact), key=b"w")
+        ledger.append(None, raw=write(event), key=b"w")
     assert ledger.commanded() == [[("x", 0, 0)]]
     for status in (UndoStatus.STARTED, end):
         ledger.append(None, raw=write(UndoEvent("w", "x", 0, 0, status, "o")), key=b"w")
@@ -150,7 +158,7 @@ def long_workflow(steps: int, contract: Contract) -> Ledger:
     return ledger
 
 
-def fact_of_each_kind(ledger: Ledger, steps: int, contract: Contract) -> list[Callable[[], object]]:
+def event_of_each_kind(ledger: Ledger, steps: int, contract: Contract) -> list[Callable[[], object]]:
     last = f"s{steps - 1}"
     return [
         lambda: ledger.started("new", contract),
@@ -168,7 +176,7 @@ def test_an_event_costs_the_same_in_a_workflow_of_twenty_steps_and_of_two_thousa
 
     def costs(steps: int) -> list[int]:
         ledger = long_workflow(steps, contract)
-        return [calls_of(work) for work in fact_of_each_kind(ledger, steps, contract)]
+        return [calls_of(work) for work in event_of_each_kind(ledger, steps, contract)]
 
     few, many = costs(20), costs(2_000)
     assert all(large <= small * 1.25 + 20 for small, large in zip(few, many, strict=True)), (few, many)
@@ -182,7 +190,7 @@ def test_an_event_costs_the_same_with_ten_open_calls_and_with_two_thousand() -> 
         ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=600_000, deadline_ms=900_000))
         for number in range(others):
             ledger.started(f"s{number}", contract)
-        return [calls_of(work) for work in fact_of_each_kind(ledger, others, contract)]
+        return [calls_of(work) for work in event_of_each_kind(ledger, others, contract)]
 
     few, many = costs(10), costs(2_000)
     assert all(large <= small * 1.25 + 20 for small, large in zip(few, many, strict=True)), (few, many)
@@ -218,5 +226,5 @@ def test_the_state_of_a_step_does_not_grow_with_its_results() -> None:
         ledger.report(WorkflowStatus.FAILED)
         ledger.checkpoint()
         kept.append(sum(map(len, ledger.changelog.values())))
-        assert max(len(emission.value or b"") for emission in ledger.raw) < 10_000
+        assert max(len(output.value or b"") for output in ledger.raw) < 10_000
     assert kept[1] < kept[0] + 100

@@ -161,7 +161,7 @@ def test_a_processor_outage_does_not_fail_live_agents(restored: bool, ledger_was
     beat = WorkflowEvent("alive", 0, WorkflowStatus.HEARTBEAT)
     for _ in range(6 * HOUR_MS // (LEASE_MS // 3)):
         ledger.now_ms += LEASE_MS // 3
-        if not ledger_was_silent:  # nobody folds what agents say meanwhile
+        if not ledger_was_silent:  # nobody applies what agents say meanwhile
             ledger.entries.append(Entry(len(ledger.entries), ledger.now_ms, b"alive", encode(beat)))
     if not restored:
         ledger.changelog.clear()

@@ -113,7 +113,7 @@ def test_an_undo_that_always_fails_gives_one_dead_letter_and_one_incident_and_th
         ledger.undo(entry.step_id, end, attempt=entry.attempt)
         over |= {entry.step_id} - {broken}
         ledger.wait(2_000)
-    letters = [emission for emission in ledger.raw if emission.topic.startswith("dlq.amends.undo")]
+    letters = [output for output in ledger.raw if output.topic.startswith("dlq.amends.undo")]
     assert over == set(STEPS) - {broken}
     assert ledger.incidents() == {"undo_failed": "OPEN"}
     assert len({letter.value for letter in letters}) == 1

@@ -126,7 +126,7 @@ def test_outside_a_workflow_a_tool_with_side_effects_is_rejected() -> None:
 def test_in_single_step_mode_a_call_outside_a_workflow_is_its_own_workflow() -> None:
     with memory_runtime(ProducerSettings(outside="single-step")) as memory:
         ship("Elm Street 1")
-        (started, *_) = memory.ledger.all_facts()
+        (started, *_) = memory.ledger.all_events()
         assert memory.ledger.phase(started.workflow_id) is Phase.SUCCEEDED
 
 

@@ -11,7 +11,7 @@ from amends.schemas.serialization.codec import decode
 def rolled_back(workflow_id="w", partition=0):
     """A rollback with a status record, probes and undos, at the same offsets and times in any partition."""
     ledger = Ledger(PartitionConfig(lanes=frozenset({"default", "stock"})), workflow_id=workflow_id)
-    ledger.partition = Partition(partition, ledger.terms)
+    ledger.partition = Partition(partition, ledger.config)
     ledger.start()
     ledger.did("pay", contract_of("pay", attempts_max=1))
     ledger.did("hold", contract_of("hold", lane="stock"))

@@ -113,7 +113,7 @@ def test_children_inherit_the_tenant_and_the_release(pipeline, label, other, oth
             pass
         with workflow("remote", parent=parent.reference()):
             pass
-    started = [e for e in pipeline.all_facts() if isinstance(e, WorkflowEvent) and e.status is WorkflowStatus.STARTED]
+    started = [e for e in pipeline.all_events() if isinstance(e, WorkflowEvent) and e.status is WorkflowStatus.STARTED]
     assert {event.attributes.get(other) for event in started if event.workflow_id != "detached"} == {other_value}
     assert {event.workflow_id: event.attributes.get(label) for event in started} == {
         **dict.fromkeys(("parent", "nested", "grandchild", "remote"), "Müller: A+B@1~2"),

@@ -50,9 +50,9 @@ def test_the_default_runtime_loads_nothing_for_features_that_are_not_configured(
 def test_current_records_are_written_and_read_without_fastavro():
     program = """
 import amends.producers.execution.kafka_ledger
-from amends.schemas.facts import Carry
+from amends.schemas.facts import Snapshot
 from amends.schemas.serialization.codec import decode, encode
-decode(encode(Carry("w", 0, 0, b"")))
+decode(encode(Snapshot("w", 0, 0, b"")))
 """
     assert "fastavro" not in loaded_by(program)
 

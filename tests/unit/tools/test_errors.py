@@ -17,7 +17,7 @@ from amends.schemas.payload.codec import UnreadablePayload, encode_payload
 from amends.tools import AmendsError, errors
 from amends.tools.definition.durations import duration_ms
 from amends.tools.errors import CallEffect, Fault
-from amends.tools.step import step_from_facts
+from amends.tools.step import step_from_events
 
 
 def _all(kind: type[AmendsError]) -> list[type[AmendsError]]:
@@ -101,21 +101,21 @@ def test_a_step_is_built_from_events_alone() -> None:
         "wf", "step", "a1", 0, StepStatus.SUCCEEDED, "pay.charge",
         output_payload=encode_payload(None), external_resource_ids={"charge": "ch"},
     )  # fmt: skip
-    step = step_from_facts(STARTED, outcome, key="k")
+    step = step_from_events(STARTED, outcome, key="k")
     assert (step.input, step.output, step.output_known, step.captured) == ({"x": 1}, None, True, "before")
     assert step.external_resource_ids == {"cart": "c", "charge": "ch"}
     assert (step.tool_name, step.tool_version, step.key) == ("pay.charge", "2", "k")
 
 
 def test_a_step_of_unknown_outcome_says_so() -> None:
-    step = step_from_facts(STARTED, None, key="k")
+    step = step_from_events(STARTED, None, key="k")
     assert not step.output_known
     found = Resolution("wf", Decision.PRESENT, Party.COMPENSATOR, "probe", output_payload=encode_payload({"id": 1}))
-    assert step_from_facts(STARTED, found, key="k").output == {"id": 1}
+    assert step_from_events(STARTED, found, key="k").output == {"id": 1}
 
 
 def test_an_input_written_in_another_language_need_not_be_an_object() -> None:
     odd = StepEvent("wf", "s", "a", 0, StepStatus.STARTED, "t", input_payload=b"[1]")
-    assert step_from_facts(odd, None, key="k").input == {"value": [1]}
+    assert step_from_events(odd, None, key="k").input == {"value": [1]}
     with pytest.raises(UnreadablePayload):
-        step_from_facts(StepEvent("wf", "s", "a", 0, StepStatus.STARTED, "t", input_payload=b"\xff"), None, key="k")
+        step_from_events(StepEvent("wf", "s", "a", 0, StepStatus.STARTED, "t", input_payload=b"\xff"), None, key="k")

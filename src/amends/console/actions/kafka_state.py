@@ -29,7 +29,7 @@ from amends.kafka.errors import TopicsWrong
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import Keyring, load_keyring
-from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, StatusRecord
 from amends.schemas.keys import BREAKER_RESET_PREFIX, partition_for
 
 _RECENT_MS = 600_000
@@ -42,7 +42,7 @@ class KafkaState:
         self._settings = settings
         self._lock = threading.RLock()
         self._incidents = LatestByKey(Incident)
-        self._statuses = LatestByKey(WorkflowEcho)
+        self._statuses = LatestByKey(StatusRecord)
         self._ledger: dict[TopicPartition, dict[bytes, list[Record]]] = {}
         self._partitions: dict[str, int] = {}
         self._next: dict[TopicPartition, int] = {}
@@ -69,10 +69,10 @@ class KafkaState:
         rows = self.incidents()
         return [row for row in rows if row.state is IncidentState.OPEN and workflow_id in (None, row.workflow_id)]
 
-    def status(self, workflow_id: str) -> WorkflowEcho | None:
+    def status(self, workflow_id: str) -> StatusRecord | None:
         return self._table(self._statuses, self._settings.topics.workflows, workflow_id).get(workflow_id)
 
-    def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
+    def statuses(self, wanted: WorkflowFilter) -> Sequence[StatusRecord]:
         return self._table(self._statuses, self._settings.topics.workflows).rows()
 
     def names(self, kind: str) -> Iterator[str]:
@@ -81,7 +81,7 @@ class KafkaState:
             yield from (getattr(row, field) for row in self.incidents())
             for since_ms in (wall_ms() - _RECENT_MS, None):
                 for record in read_since(self._settings, self._settings.topics.ledger, since_ms):
-                    yield getattr(decode_ledger_entry(record).fact, field, "")
+                    yield getattr(decode_ledger_entry(record).event, field, "")
 
     def dead_letter(self, dead_letter_id: str) -> DeadLetterRow | None:
         lane, *numbers = dead_letter_id.rsplit(":", 2)
@@ -136,7 +136,7 @@ class KafkaState:
                 if kept is not None and (not kept or kept[-1].offset < record.offset):
                     kept.append(record)
 
-    def _table[Row: (WorkflowEcho, Incident)](
+    def _table[Row: (StatusRecord, Incident)](
         self, table: LatestByKey[Row], topic: str, key: str | None = None
     ) -> LatestByKey[Row]:
         """Bring a table up to date: the partition of `key`, or all of it."""

@@ -10,7 +10,7 @@ from amends.console.store import DeadLetterQuery, Store
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter
 from amends.console.views.steps import LedgerEntry
 from amends.kafka.errors import ReadTimedOut
-from amends.schemas.commands import Incident, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, Phase, StatusRecord
 from amends.schemas.keys import BREAKER_RESET_PREFIX
 
 CATCH_UP_S = 15
@@ -39,10 +39,10 @@ class StoredState:
     def open_incidents(self, workflow_id: str | None = None) -> Sequence[Incident]:
         return self._store.incident_records(IncidentFilter(workflow=workflow_id))
 
-    def status(self, workflow_id: str) -> WorkflowEcho | None:
+    def status(self, workflow_id: str) -> StatusRecord | None:
         return self._store.status(workflow_id)
 
-    def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
+    def statuses(self, wanted: WorkflowFilter) -> Sequence[StatusRecord]:
         """Also return the workflows that are rolling back, which undo their own children."""
         filters = (wanted, WorkflowFilter(phases=frozenset({Phase.TURNED})))
         return list(

@@ -18,7 +18,7 @@ from amends.console.store import WorkflowQuery
 from amends.console.store.rows import Case, WorkflowDetail, WorkflowRow
 from amends.console.views.lists.order import WORKFLOW_KEYS, parse_order
 from amends.console.views.read_model import WorkflowFilter
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.keys import record_key
 
 router = APIRouter(route_class=ApiRoute, tags=["workflows"])
@@ -110,7 +110,7 @@ def get_case(console: Console, query: Annotated[RunParameters, Query()]) -> Repl
 
 
 @router.get("/workflows/statuses")
-def list_statuses(console: Console, query: Annotated[StatusParameters, Query()]) -> Page[WorkflowEcho]:
+def list_statuses(console: Console, query: Annotated[StatusParameters, Query()]) -> Page[StatusRecord]:
     """List the processors' status records, newest first, on one page. Evicted workflows have none."""
     state = query.state(console)
     wanted = query.to_filter(WorkflowFilter, phases=frozenset(query.phase))
@@ -119,7 +119,7 @@ def list_statuses(console: Console, query: Annotated[StatusParameters, Query()])
 
 
 @router.get("/workflows/status")
-def get_status(console: Console, query: Annotated[OneWorkflow, Query()]) -> Reply[WorkflowEcho | None]:
+def get_status(console: Console, query: Annotated[OneWorkflow, Query()]) -> Reply[StatusRecord | None]:
     """Return a workflow's status record, or null if it has none."""
     return Reply(state=query.state(console), data=console.store.status(query.id))
 

@@ -72,8 +72,8 @@ def _find_call(history: RunHistory, step_id: str) -> RecordedCall:
     values = StepValues()
     step = history.step(step_id)
     for entry in history.entries:
-        if isinstance(entry.fact, (StepEvent, Resolution)) and entry.fact.step_id == step_id:
-            values.add(entry.fact, entry.appended_at_ms)
+        if isinstance(entry.event, (StepEvent, Resolution)) and entry.event.step_id == step_id:
+            values.add(entry.event, entry.appended_at_ms)
     undo_arguments = None if step is None else show_undo_arguments(step)
     error = next(reversed(values.errors.values()), "")
     return RecordedCall(values.arguments, values.result, undo_arguments, values.resources, error, values.probe_error)

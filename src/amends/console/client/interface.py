@@ -23,8 +23,8 @@ from amends.console.store.filters import AuditQuery, WorkflowQuery
 from amends.console.store.rows import AuditRow, Case, PauseRow, WaitingUndo, WorkflowRow
 from amends.console.views.read_model import DeadLetterRow, IncidentFilter, WorkflowFilter, by_prefix
 from amends.console.views.steps import LedgerEntry
-from amends.schemas.commands import Incident, WorkflowEcho
-from amends.schemas.facts import Fact
+from amends.schemas.commands import Incident, StatusRecord
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.rules.incident_decisions import KINDS
 
 LEDGER = "ledger"
@@ -85,14 +85,14 @@ class Backend(ABC):
         """Return the names that a filter can match."""
 
     @abstractmethod
-    def find_workflows(self, wanted: WorkflowFilter, limit: int | None) -> Listing[WorkflowEcho]: ...
+    def find_workflows(self, wanted: WorkflowFilter, limit: int | None) -> Listing[StatusRecord]: ...
 
     @abstractmethod
     def find_runs(self, query: WorkflowQuery, limit: int) -> Listing[WorkflowRow]:
         """Search the ledger's runs, including evicted ones. On Kafka, `text` matches only the start of an id."""
 
     @abstractmethod
-    def workflow_status(self, workflow_id: str) -> WorkflowEcho | None: ...
+    def workflow_status(self, workflow_id: str) -> StatusRecord | None: ...
 
     @abstractmethod
     def case(self, workflow_id: str, workflow_offset: int, started_at_ms: int) -> Case:
@@ -103,7 +103,7 @@ class Backend(ABC):
         """Return a workflow's events, without the decisions that are ignored for their signature."""
 
     @abstractmethod
-    def ledger_event(self, incident: Incident, offset: int) -> Fact | None:
+    def ledger_event(self, incident: Incident, offset: int) -> LedgerEvent | None:
         """Return one event of an incident's workflow, or None if the ledger no longer holds it."""
 
     @abstractmethod
@@ -156,7 +156,7 @@ class Backend(ABC):
             return None
         return (known_value if kind is NameKind.LANE else seen_value)(kind.value, given, self.names(kind))
 
-    def workflows(self, wanted: WorkflowFilter, limit: int) -> Listing[WorkflowEcho]:
+    def workflows(self, wanted: WorkflowFilter, limit: int) -> Listing[StatusRecord]:
         return self.find_workflows(replace(wanted, agent=self.spelling(NameKind.AGENT, wanted.agent)), limit)
 
     def incidents(self, wanted: IncidentFilter, limit: int | None) -> Listing[Incident]:

@@ -55,8 +55,8 @@ from amends.kafka.records import Record, TopicPartition
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.keyring import load_keyring
-from amends.schemas.commands import Incident, WorkflowEcho
-from amends.schemas.facts import Fact
+from amends.schemas.commands import Incident, StatusRecord
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.keys import record_key
 from amends.schemas.serialization.codec import encode
 
@@ -67,7 +67,7 @@ class KafkaBackend(Backend):
     def __init__(self, settings: KafkaSettings) -> None:
         self._settings = settings
         self._state = KafkaState(settings)
-        self._statuses: dict[str, WorkflowEcho] | None = None
+        self._statuses: dict[str, StatusRecord] | None = None
         self._stores = ExitStack()
         self._publisher = Publisher(settings)  # it connects only to write a lookup
         self._workflows = WorkflowReader(settings, self._publisher, self._prepare_lookups)
@@ -95,7 +95,7 @@ class KafkaBackend(Backend):
     def _incidents(self) -> list[Incident]:
         return sorted(self._state.incidents(), key=lambda row: (row.opened_at_ms, row.incident_id), reverse=True)
 
-    def _all_statuses(self) -> Iterable[WorkflowEcho]:
+    def _all_statuses(self) -> Iterable[StatusRecord]:
         if self._statuses is None:
             self._statuses = {row.workflow_id: row for row in self._state.statuses(WorkflowFilter())}
         return self._statuses.values()
@@ -116,7 +116,7 @@ class KafkaBackend(Backend):
         resumptions = [each for row in statuses for each in row.resumptions]
         return [row.agent_id for rows in (self._incidents, statuses, resumptions) for row in rows]
 
-    def find_workflows(self, wanted: WorkflowFilter, limit: int | None) -> Listing[WorkflowEcho]:
+    def find_workflows(self, wanted: WorkflowFilter, limit: int | None) -> Listing[StatusRecord]:
         rows = filter(wanted.wants, with_open_incidents(self._all_statuses(), self._incidents))
         return Listing.first(sorted(rows, key=lambda row: (row.started_at_ms, row.workflow_id), reverse=True), limit)
 
@@ -130,7 +130,7 @@ class KafkaBackend(Backend):
             page = store.with_outcomes(store.workflows(query, limit=limit), query.text)
         return Listing(list(page.rows), None if page.next else len(page.rows))
 
-    def workflow_status(self, workflow_id: str) -> WorkflowEcho | None:
+    def workflow_status(self, workflow_id: str) -> StatusRecord | None:
         if self._statuses is not None:
             return self._statuses.get(workflow_id)
         return read_workflow_status(self._settings, workflow_id, self._workflows)
@@ -155,9 +155,9 @@ class KafkaBackend(Backend):
             )
         return self._state.decode_admitted(read_run_records(self._settings, workflow_id, from_offset, self._workflows))
 
-    def ledger_event(self, incident: Incident, offset: int) -> Fact | None:
+    def ledger_event(self, incident: Incident, offset: int) -> LedgerEvent | None:
         record = read_one(self._settings, TopicPartition(self.ledger_topic, incident.partition), offset)
-        return None if record is None else decode_ledger_entry(record).fact
+        return None if record is None else decode_ledger_entry(record).event
 
     def ledger_records(self, workflow_id: str) -> Iterator[LedgerRecord]:
         return map(LedgerRecord.from_record, read_partition(self._settings, self.ledger_topic, record_key(workflow_id)))

@@ -12,7 +12,7 @@ from amends.console.rewind.model import Selection
 from amends.console.store.rows import Freshness
 from amends.console.views.steps import LedgerEntry
 from amends.kafka.records import Record
-from amends.schemas.facts import Fact
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord, decode
 
 PREFIX = "/api/v1"
@@ -101,7 +101,7 @@ class _Wrapped[T](Response):
     data: T
 
 
-_EVENT_TYPES = {WIRE_NAMES[kind]: kind for kind in get_args(Fact)}
+_EVENT_TYPES = {WIRE_NAMES[kind]: kind for kind in get_args(LedgerEvent)}
 
 
 class Event(Response):
@@ -110,21 +110,21 @@ class Event(Response):
     offset: int
     appended_at_ms: int
     type: str = Field(description=f"One of {', '.join(_EVENT_TYPES)}, or empty if the record is unreadable.")
-    fact: Fact | None
+    fact: LedgerEvent | None
 
     @field_validator("fact", mode="wrap")
     @classmethod
-    def _read_as_its_type(cls, fact: Any, validate: ValidatorFunctionWrapHandler, info: ValidationInfo) -> Any:
+    def _read_as_its_type(cls, event: Any, validate: ValidatorFunctionWrapHandler, info: ValidationInfo) -> Any:
         """Choose the class by `type`, because some events would also pass as another class."""
-        if not isinstance(fact, dict):
-            return validate(fact)
+        if not isinstance(event, dict):
+            return validate(event)
         kind = _EVENT_TYPES.get(info.data.get("type", ""))
-        return None if kind is None else _Wrapped[kind](data=fact).data  # type: ignore[valid-type]
+        return None if kind is None else _Wrapped[kind](data=event).data  # type: ignore[valid-type]
 
     @classmethod
     def from_entry(cls, entry: LedgerEntry, **more: Any) -> Self:
-        name = "" if entry.fact is None else WIRE_NAMES[type(entry.fact)]
-        return cls(offset=entry.offset, appended_at_ms=entry.appended_at_ms, type=name, fact=entry.fact, **more)
+        name = "" if entry.event is None else WIRE_NAMES[type(entry.event)]
+        return cls(offset=entry.offset, appended_at_ms=entry.appended_at_ms, type=name, fact=entry.event, **more)
 
     def to_entry(self) -> LedgerEntry:
         return LedgerEntry(self.offset, self.appended_at_ms, self.fact)
@@ -145,17 +145,17 @@ class LedgerRecord(Event):
             found = decode(record.value, record)
         except UnreadableRecord as error:
             why = str(error)
-            fact = None
+            event = None
         else:
-            fact = found if isinstance(found, Fact) else None
-            why = "" if fact else f"a {WIRE_NAMES[type(found)]} is not a ledger event"
+            event = found if isinstance(found, LedgerEvent) else None
+            why = "" if event else f"a {WIRE_NAMES[type(found)]} is not a ledger event"
         return cls.from_entry(
-            LedgerEntry(record.offset, record.appended_at_ms, fact),
+            LedgerEntry(record.offset, record.appended_at_ms, event),
             partition=record.partition,
             key=(record.key or b"").decode(errors="replace"),
             headers={name: value.decode(errors="replace") for name, value in record.headers},
             unreadable=why,
-            value=b"" if fact else record.value or b"",
+            value=b"" if event else record.value or b"",
         )
 
 

@@ -36,7 +36,7 @@ from amends.console.views.effects.impact import build_impact
 from amends.console.views.effects.order import find_order
 from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.text import escape_line, format_count
 
 TOTALLED_MAX = 20
@@ -167,7 +167,7 @@ class _RunReader:
     def entries(self, key: str) -> list[LedgerEntry]:
         return self.backend.ledger_entries(key, self.starts.get(key))
 
-    def status(self, workflow_id: str) -> WorkflowEcho | None:
+    def status(self, workflow_id: str) -> StatusRecord | None:
         return self.backend.workflow_status(workflow_id)
 
     def prefetch(self, keys: Collection[str]) -> None:

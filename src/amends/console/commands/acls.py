@@ -41,7 +41,7 @@ def acls(
     as_json: AsJson = False,
     kafka: Kafka = None,
     engine: Annotated[EngineName | None, typer.Option("--engine", help="Override AMENDS_PROCESSOR__ENGINE.")] = None,
-    refold: Annotated[
+    rebuild: Annotated[
         bool,
         typer.Option("--refold", help="Only the extra ACLs that a processor needs once, to switch to this engine."),
     ] = False,
@@ -64,7 +64,7 @@ def acls(
     principals = _principals(principal or ())
     application_id, engine_set = _processor()
     chosen = engine_set if engine is None else engine.value
-    if refold:
+    if rebuild:
         beside = engine_change_acls(settings, application_id=application_id, engine=chosen)
         granted = [(principals[AclRole.PROCESSOR], right) for right in beside]
     else:

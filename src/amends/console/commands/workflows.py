@@ -68,7 +68,7 @@ from amends.console.views.timeline import WorkflowReport, build_workflow_report,
 from amends.console.views.waits import OBSTACLES
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.undo import CLOSED_UNDO
-from amends.schemas.commands import Incident, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, Phase, StatusRecord
 from amends.schemas.contract import is_restorable
 from amends.schemas.facts import Resolution
 from amends.schemas.rules.interrupted_turns import is_interrupted
@@ -124,7 +124,7 @@ def list_workflows(
             backend.check(found)
 
 
-def _phase_of(row: WorkflowEcho) -> str:
+def _phase_of(row: StatusRecord) -> str:
     if is_interrupted(row):
         return f"{row.phase}, interrupted"
     if row.vacant_since_ms:
@@ -132,7 +132,7 @@ def _phase_of(row: WorkflowEcho) -> str:
     return f"{row.phase}, paused until {until}" if (until := paused_until(row)) else row.phase.value
 
 
-def _show_rows(rows: list[WorkflowEcho]) -> None:
+def _show_rows(rows: list[StatusRecord]) -> None:
     show_table(
         ["workflow", "phase", "epoch", "agent", "started (UTC)", "incidents", "summary"],
         [
@@ -189,19 +189,19 @@ def show_workflow(
 ) -> None:
     """Show a workflow's timeline, steps, open items and next actions."""
     with open_backend(kafka) as backend:
-        report = _story(backend, workflow_id, kafka)
+        report = _fetch_report(backend, workflow_id, kafka)
         if not report.moments and report.echo is None:
             unknown = f"there is no workflow {workflow_id!r} on {backend.ledger_topic}"
             if not accepts_prefix(yes=False, as_json=as_json):
                 raise Stop(f"{unknown}. {WHOLE_ID_ADVICE}", NOT_FOUND)
             if (whole := complete_id(backend, workflow_id)) is None:
                 raise Stop(unknown, NOT_FOUND)
-            report = _story(backend, whole, kafka)
+            report = _fetch_report(backend, whole, kafka)
         case = _find_case(backend, report)
     if as_json:
         show_json({**to_json(report), "case": case})
     else:
-        _show_story(report, case)
+        _show_report(report, case)
 
 
 @app.command("undo")
@@ -323,7 +323,7 @@ def _oldest_first(backend: Backend, wanted: IncidentFilter) -> list[Incident]:
     return sorted(backend.find_incidents(wanted, None).rows, key=lambda row: (row.opened_at_ms, row.incident_id))
 
 
-def _story(backend: Backend, workflow_id: str, kafka: str | None) -> WorkflowReport:
+def _fetch_report(backend: Backend, workflow_id: str, kafka: str | None) -> WorkflowReport:
     status = backend.workflow_status(workflow_id)
     start = status.workflow_offset if status is not None and status.workflow_offset >= 0 else None
     filters = [IncidentFilter(closed_too=True, workflow=workflow_id), *(IncidentFilter(kind=k) for k in OBSTACLES)]
@@ -373,7 +373,7 @@ def _show_case(case: Case) -> None:
         show_note(f"amends: the totals are incomplete. {escape_line(case.incomplete)}")
 
 
-def _show_story(report: WorkflowReport, case: Case | None) -> None:
+def _show_report(report: WorkflowReport, case: Case | None) -> None:
     status = report.echo
     fields: list[tuple[str, object]] = [("workflow", report.workflow_id), ("starts at offset", report.workflow_offset)]
     if status is not None:

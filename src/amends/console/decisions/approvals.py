@@ -20,7 +20,7 @@ from amends.schemas.attributes.incidents import (
     UNCONFIRMED_BY,
     UNTIL_MS,
 )
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.facts import Decision, Party, Resolution
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT, Approval, ApprovalState, why_decision_ignored
 from amends.schemas.rules.incident_decisions import confirming
@@ -110,7 +110,7 @@ def build_approval_decision(
 
 
 def why_decision_has_no_effect(
-    request: PendingApproval, event: Resolution, status: WorkflowEcho | None, now_ms: int, wanted: str
+    request: PendingApproval, event: Resolution, status: StatusRecord | None, now_ms: int, wanted: str
 ) -> str:
     """Return why a decision would have no effect, or "" if it would be accepted.
 

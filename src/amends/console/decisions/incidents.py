@@ -186,7 +186,7 @@ def _attempts(incident: Incident, resolution: IncidentDecision, entries: Sequenc
     is_decided_present = row.evidence == Decision.PRESENT and UNCONFIRMED not in incident.attributes
     # If the processor has read a `present` and the incident is still open, that decision was ignored.
     if is_decided_present and incident.kind == "unknown":
-        late = (p.fact for p in entries if p.offset > incident.folded_to and isinstance(p.fact, Resolution))
+        late = (p.event for p in entries if p.offset > incident.folded_to and isinstance(p.event, Resolution))
         is_decided_present = any((f.step_id, f.decision) == (incident.step_id, Decision.PRESENT) for f in late)
     if StepStatus.SUCCEEDED in ends or is_decided_present:
         raise Refused(f"{row.tool} is already known to have taken effect: use mark-undone or accept-loss")
@@ -215,10 +215,10 @@ def _undecided_offsets(incident: Incident, unread: Iterable[int], entries: Seque
     waits = UNCONFIRMED in incident.attributes  # two-person rule: one operator's decision does not count yet
     deciders: dict[int, list[str]] = {}
     for item in entries:
-        if isinstance(item.fact, Resolution) and item.fact.unread_offset is not None:
-            deciders.setdefault(item.fact.unread_offset, []).append(item.fact.approved_by or item.fact.by)
+        if isinstance(item.event, Resolution) and item.event.unread_offset is not None:
+            deciders.setdefault(item.event.unread_offset, []).append(item.event.approved_by or item.event.by)
     ruled = {offset for offset, people in deciders.items() if not waits or _are_two(people)}
-    found = sorted({*unread, *(item.offset for item in entries if item.fact is None)} - ruled)
+    found = sorted({*unread, *(item.offset for item in entries if item.event is None)} - ruled)
     if not found:
         raise Refused("neither the ledger nor its dead-letter topic holds an undecided record of this workflow")
     return found

@@ -30,7 +30,7 @@ _FINDINGS = {
 
 def can_retry_help(incident: Incident, entries: Iterable[LedgerEntry]) -> bool:
     """Return whether the last attempt of an incident's undo failed for a reason that can pass."""
-    events = (each.fact for each in entries if incident.workflow_offset <= each.offset <= incident.folded_to)
+    events = (each.event for each in entries if incident.workflow_offset <= each.offset <= incident.folded_to)
     undos = [each for each in events if isinstance(each, UndoEvent) and each.step_id == incident.step_id]
     outcomes = [each for each in undos if each.status is not UndoStatus.STARTED]
     last = max(reversed(outcomes), key=lambda each: (each.generation, each.attempt), default=None)

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 
 from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import UNKNOWN_OFFSET, Party, WorkflowEvent, WorkflowStatus
 
 UNDOABLE = frozenset({Phase.RUNNING, Phase.FINISHING, Phase.SUCCEEDED})
@@ -51,7 +51,7 @@ class RollbackTarget:
         return self.workflow_id, self.workflow_offset
 
 
-def target_from_status(status: WorkflowEcho) -> RollbackTarget:
+def target_from_status(status: StatusRecord) -> RollbackTarget:
     """Return the workflow run that a status record describes."""
     return RollbackTarget(
         status.workflow_id,
@@ -67,16 +67,16 @@ def target_from_status(status: WorkflowEcho) -> RollbackTarget:
 
 def target_from_ledger(workflow_id: str, entries: Sequence[LedgerEntry]) -> RollbackTarget | None:
     """Return the latest run of an evicted workflow from its ledger events, or None if there is none."""
-    named = [item.fact.workflow_offset for item in entries if item.fact is not None]
+    named = [item.event.workflow_offset for item in entries if item.event is not None]
     starts = [
         item.offset
         for item in entries
-        if isinstance(item.fact, WorkflowEvent) and item.fact.status is WorkflowStatus.STARTED
+        if isinstance(item.event, WorkflowEvent) and item.event.status is WorkflowStatus.STARTED
     ]
     offset = max((o for o in named if o != UNKNOWN_OFFSET), default=max(starts, default=UNKNOWN_OFFSET))
     if offset == UNKNOWN_OFFSET:
         return None
-    events = [item.fact for item in entries if isinstance(item.fact, WorkflowEvent) and item.offset >= offset]
+    events = [item.event for item in entries if isinstance(item.event, WorkflowEvent) and item.offset >= offset]
     start = next((event for event in events if event.status is WorkflowStatus.STARTED), None)
     parent = None
     if start is not None and start.parent_workflow_id and not start.detached:
@@ -95,7 +95,7 @@ def _last_epoch(events: Sequence[WorkflowEvent]) -> int | None:
 
 
 def select_rollback_targets(
-    rows: Sequence[WorkflowEcho], wanted: WorkflowFilter, request: OperatorRequest
+    rows: Sequence[StatusRecord], wanted: WorkflowFilter, request: OperatorRequest
 ) -> list[RollbackTarget]:
     """Return the workflows that match `wanted` and still have something to roll back, newest first."""
     fitting = sorted(filter(wanted.wants, rows), key=lambda row: row.started_at_ms, reverse=True)

@@ -30,11 +30,11 @@ from amends.schemas.attributes.workflows import ON_EXISTING, SCOPE
 from amends.schemas.commands import Phase
 from amends.schemas.facts import (
     UNKNOWN_OFFSET,
-    Carry,
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     Timeout,
     TimeoutKind,
@@ -48,7 +48,7 @@ from amends.schemas.rules.ownership import ACQUIRE, RESUME
 RunName = tuple[str, int]
 """A workflow id, and the start offset that the run's events name."""
 
-_Entry = tuple[StoredRecord, Fact | None]
+_Entry = tuple[StoredRecord, LedgerEvent | None]
 _ENDS = (WorkflowStatus.SUCCEEDED, WorkflowStatus.FAILED)
 _FAILURES = (WorkflowStatus.FAILED, WorkflowStatus.ROLLBACK_REQUESTED)
 
@@ -175,11 +175,11 @@ def _were_refused(starts: list[_Entry], ended: _Run) -> bool:
     return all(AFTER_RUN not in each.attributes and 0 < each.timestamp_ms < free_at_ms for _, each in starts if each)
 
 
-def _is_from_agent(event: Fact | None) -> TypeGuard[Fact]:
+def _is_from_agent(event: LedgerEvent | None) -> TypeGuard[LedgerEvent]:
     return isinstance(event, StepEvent | WorkflowEvent) and event.writer is Party.AGENT
 
 
-def _is_sign_of_life(event: Fact | None) -> bool:
+def _is_sign_of_life(event: LedgerEvent | None) -> bool:
     return isinstance(event, WorkflowEvent) and event.status in (WorkflowStatus.STARTED, WorkflowStatus.HEARTBEAT)
 
 
@@ -187,7 +187,7 @@ def _has_ended(entries: list[_Entry]) -> bool:
     return any(isinstance(event, WorkflowEvent) and event.status in _ENDS for _, event in entries)
 
 
-def _find_start(waiting: list[_Entry], event: Fact) -> int:
+def _find_start(waiting: list[_Entry], event: LedgerEvent) -> int:
     """Return the index of the STARTED that began the run of `event`. An earlier one may have been rejected."""
     for index, (_, start) in enumerate(waiting):
         salt = salt_of(start.attributes.get(SCOPE, "")) if start is not None else ""
@@ -241,7 +241,7 @@ def _judge(workflow_id: str, run: _Run, relatives: Relatives | None) -> JudgedRu
     return JudgedRun(exported, is_success, Relatives(frozenset(tools), has_closed_child))
 
 
-def _is_later_start(start: WorkflowEvent, events: Sequence[Fact]) -> bool:
+def _is_later_start(start: WorkflowEvent, events: Sequence[LedgerEvent]) -> bool:
     """Return whether a STARTED resumed, or was rejected by, a run whose own start is not in this ledger."""
     steps = [event for event in events if isinstance(event, StepEvent)]
     salt = salt_of(start.attributes.get(SCOPE, ""))
@@ -260,12 +260,12 @@ def _is_later_start(start: WorkflowEvent, events: Sequence[Fact]) -> bool:
     return False
 
 
-def _list_reported_tools(events: Sequence[Fact]) -> set[str]:
+def _list_reported_tools(events: Sequence[LedgerEvent]) -> set[str]:
     """Return the tools of the calls in related workflows that a run's own events list."""
     return {call.tool_name for event in events if isinstance(event, WorkflowEvent) for call in event.relative_calls}
 
 
-def _closes_other_step(events: Sequence[Fact], calls: Sequence[ExportedCall]) -> bool:
+def _closes_other_step(events: Sequence[LedgerEvent], calls: Sequence[ExportedCall]) -> bool:
     """Return whether an operator has closed a step that is not a call, and so stands for a child workflow."""
     own = {None, *(call.step_id for call in calls)}
     closing = (Decision.MARK_UNDONE, Decision.ACCEPT_LOSS)
@@ -278,7 +278,7 @@ def _announces_child(event: WorkflowEvent) -> bool:
 
 def _restore_snapshot(workflow_id: str, run: _Run) -> Workflow | None:
     replay = WorkflowReplay(workflow_id)
-    replay.restore(run.named, [record for record, event in run.entries if isinstance(event, Carry)])
+    replay.restore(run.named, [record for record, event in run.entries if isinstance(event, Snapshot)])
     return replay.find_run(run.named)
 
 
@@ -299,7 +299,9 @@ def _replay(workflow_id: str, run: _Run, *, then_roll_back: bool = False) -> Wor
     return runs[0] if len(runs) == 1 and runs[0].header.started_offset == started else None
 
 
-def _explain_unfinished(state: Workflow, events: list[Fact], calls: list[ExportedCall], *, has_children: bool) -> str:
+def _explain_unfinished(
+    state: Workflow, events: list[LedgerEvent], calls: list[ExportedCall], *, has_children: bool
+) -> str:
     """Return why a run is not known to be finished, or "" if it is."""
     header = state.header
     if header.replay.unread:
@@ -326,6 +328,6 @@ def _explain_unfinished(state: Workflow, events: list[Fact], calls: list[Exporte
     return "it was running" if header.pause is None else f"it was {header.pause.text}"
 
 
-def _is_expiry(event: Fact, epoch: int) -> bool:
+def _is_expiry(event: LedgerEvent, epoch: int) -> bool:
     kinds = TimeoutKind.HEARTBEAT, TimeoutKind.DEADLINE
     return isinstance(event, Timeout) and event.kind in kinds and event.epoch >= epoch

@@ -19,8 +19,8 @@ from amends.kafka.ledger_cache.workflow_reader import SCAN_MAX, WorkflowReader
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.schema_registry.lifecycle import open_schema_registry
 from amends.kafka.settings import KafkaSettings
-from amends.schemas.commands import Incident, WorkflowEcho
-from amends.schemas.facts import Fact
+from amends.schemas.commands import Incident, StatusRecord
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.keys import partition_for, record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.text import format_count
@@ -85,13 +85,13 @@ def read_incidents(settings: KafkaSettings) -> list[Incident]:
     return _current_rows(Incident, read_topics(settings, [settings.topics.incidents]))
 
 
-def _current_rows[Row: (WorkflowEcho, Incident)](kind: type[Row], records: Iterable[Record]) -> list[Row]:
+def _current_rows[Row: (StatusRecord, Incident)](kind: type[Row], records: Iterable[Record]) -> list[Row]:
     table = LatestByKey(kind)
     apply_records(table, records)
     return table.rows()
 
 
-def apply_records[Row: (WorkflowEcho, Incident)](table: LatestByKey[Row], records: Iterable[Record]) -> None:
+def apply_records[Row: (StatusRecord, Incident)](table: LatestByKey[Row], records: Iterable[Record]) -> None:
     """Apply records to a table, and say on standard error if some had to be left out."""
     known = len(table.unreadable)
     for record in records:
@@ -104,7 +104,7 @@ def apply_records[Row: (WorkflowEcho, Incident)](table: LatestByKey[Row], record
 
 def read_workflow_status(
     settings: KafkaSettings, workflow_id: str, workflows: WorkflowReader | None = None
-) -> WorkflowEcho | None:
+) -> StatusRecord | None:
     """Return a workflow's latest status record, or None if there is none. Raises KafkaFault.
 
     Args:
@@ -117,7 +117,7 @@ def read_workflow_status(
         if workflows and (status := workflows.find_status(reader, workflow_id, tp.partition, archived_too=False)):
             return status
         records = (record for record in _read(reader, {tp: HEAD}) if record.key == key)
-        return next(iter(_current_rows(WorkflowEcho, records)), None)
+        return next(iter(_current_rows(StatusRecord, records)), None)
 
 
 def read_run_records(
@@ -154,7 +154,7 @@ def decode_ledger_entry(record: Record) -> LedgerEntry:
         event = decode(record.value, record)
     except UnreadableRecord:
         return LedgerEntry(record.offset, record.appended_at_ms, None)
-    return LedgerEntry(record.offset, record.appended_at_ms, event if isinstance(event, Fact) else None)
+    return LedgerEntry(record.offset, record.appended_at_ms, event if isinstance(event, LedgerEvent) else None)
 
 
 def _read(reader: PartitionReader, starts: Mapping[TopicPartition, int]) -> Iterator[Record]:

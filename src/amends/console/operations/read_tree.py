@@ -36,7 +36,7 @@ def read_tree(settings: KafkaSettings, workflow_id: str, started_at_ms: int) -> 
             children = set[bytes]()
             for record in _select(chain.from_iterable(reader.read(starts, ends)), generation):
                 found[record.partition, record.offset] = record
-                event = decode_ledger_entry(record).fact if record.key in generation else None
+                event = decode_ledger_entry(record).event if record.key in generation else None
                 if isinstance(event, WorkflowEvent) and event.child_workflow_id and not event.detached:
                     children.add(record_key(event.child_workflow_id))
             seen, generation = seen | children, children - seen

@@ -54,7 +54,7 @@ from amends.schemas.attributes.decisions import (
     STARTED_BY,
 )
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Fact, Resolution, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, Resolution, WorkflowEvent
 from amends.schemas.keys import digest, incident_id
 from amends.schemas.rules.incident_decisions import UNREADABLE_COMMAND
 from amends.schemas.rules.operator_actions import AGENT, LANE, SWITCHES, TOOL, Action, action_name, action_of, target_of
@@ -88,7 +88,7 @@ class DecisionWriter:
         for partition in partitions:
             self._screens.pop(partition, None)
 
-    def why_ignored(self, event: Fact, record: Record) -> str:
+    def why_ignored(self, event: LedgerEvent, record: Record) -> str:
         """Return why the signature check rejects an event, or "" if it counts."""
         if self._keyring is None or not needs_signature(event):
             return ""
@@ -99,7 +99,7 @@ class DecisionWriter:
             self._keep_copy("signed", record, event)
         return why
 
-    def _keep_copy(self, table: str, record: Record, event: Fact) -> None:
+    def _keep_copy(self, table: str, record: Record, event: LedgerEvent) -> None:
         self.db.insert_row(
             table,
             part=record.partition,
@@ -118,7 +118,9 @@ class DecisionWriter:
                 screen.why_ignored(decode(row.value), StoredRecord(*row))
         return self._screens[partition]
 
-    def audit(self, record: Record, event: Fact, ignored: str, before: RunState | None, after: Workflow | None) -> None:
+    def audit(
+        self, record: Record, event: LedgerEvent, ignored: str, before: RunState | None, after: Workflow | None
+    ) -> None:
         """Record a decision about a workflow, given its run before and after the decision."""
         assert isinstance(event, (Resolution, WorkflowEvent))
         outcome = _judge(event, record.offset, ignored, before, after)
@@ -232,7 +234,7 @@ class DecisionWriter:
         store_decision(self.db, entry, reason.strip()[:TEXT_MAX])
 
 
-def _judge(event: Fact, offset: int, ignored: str, before: RunState | None, after: Workflow | None) -> _Outcome:
+def _judge(event: LedgerEvent, offset: int, ignored: str, before: RunState | None, after: Workflow | None) -> _Outcome:
     if ignored:
         return _Outcome(UNVERIFIED, ignored, UNSIGNED)
     name, why = find_outcome(event, offset, before, after)

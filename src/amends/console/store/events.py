@@ -18,12 +18,12 @@ from amends.processors.model.config import PartitionConfig
 from amends.processors.model.messages import LedgerRecord
 from amends.processors.state_machine.decode import ORIGINAL_OFFSET_HEADER, original_offset
 from amends.processors.store.contract_cache import PartitionContracts
-from amends.schemas.commands import WorkflowEcho
-from amends.schemas.facts import Fact
+from amends.schemas.commands import StatusRecord
+from amends.schemas.facts import LedgerEvent
 from amends.schemas.serialization.codec import encode
 from amends.schemas.serialization.registry_framing import framed_id
 
-Visitor = Callable[[StoredRecord, Fact | None, Workflow | None], None]
+Visitor = Callable[[StoredRecord, LedgerEvent | None, Workflow | None], None]
 _MISPLACED = "misplaced"
 
 
@@ -50,7 +50,7 @@ def build_context(record: LedgerRecord, gaps: Gaps, ignored: str, *, is_misplace
     return json.dumps([original, gaps, ignored]) if original is not None or gaps or ignored else None
 
 
-def portable_value(record: LedgerRecord, event: Fact | WorkflowEcho) -> bytes | None:
+def portable_value(record: LedgerRecord, event: LedgerEvent | StatusRecord) -> bytes | None:
     """Return a record's value in an encoding that can be read without its headers or a schema registry."""
     return record.value if record.value is None or framed_id(record.value) is None else encode(event)
 

@@ -46,7 +46,16 @@ from amends.processors.state_machine.decode import is_workflow_key
 from amends.processors.store.contract_cache import PartitionContracts
 from amends.processors.transitions import child_side
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Carry, Fact, StepEvent, Timeout, TimeoutKind, UndoEvent, UndoStatus, WorkflowEvent
+from amends.schemas.facts import (
+    LedgerEvent,
+    Snapshot,
+    StepEvent,
+    Timeout,
+    TimeoutKind,
+    UndoEvent,
+    UndoStatus,
+    WorkflowEvent,
+)
 from amends.schemas.rules.lane_reports import parse_check_report
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.undo_checks import Reports, encode_json, parse_reports, with_report
@@ -177,7 +186,7 @@ class LedgerWriter:
                 run = max(phases, default=NOWHERE)
         value = None if event is None else portable_value(record, event)  # an unreadable one is kept as a dead letter
         tracker = loaded.track(run, record.partition)
-        is_snapshot = type(event) is Carry
+        is_snapshot = type(event) is Snapshot
         is_misplaced = record.partition != tracker.partition
         context = build_context(record, gaps, ignored, is_misplaced=is_misplaced)
         loaded.unwritten.append(EventRow(replay.workflow_id, offset, run, at_ms, is_snapshot, context, value))
@@ -249,7 +258,7 @@ class LedgerWriter:
             db.execute(f"DELETE FROM {table} WHERE workflow_id = ?", workflow_id)  # noqa: S608
         self._replay(workflow_id, loaded.partition)
 
-    def _find_gaps(self, record: Record, event: Fact, runs: list[Workflow]) -> Gaps:
+    def _find_gaps(self, record: Record, event: LedgerEvent, runs: list[Workflow]) -> Gaps:
         if not isinstance(event, Timeout) or event.kind is not TimeoutKind.HEARTBEAT:
             return ()
         self._write_gaps()
@@ -305,14 +314,14 @@ class LedgerWriter:
             del self._loaded[key]
 
 
-def _select_concerned(archived: Sequence[ArchivedRun], event: Fact) -> Sequence[ArchivedRun]:
+def _select_concerned(archived: Sequence[ArchivedRun], event: LedgerEvent) -> Sequence[ArchivedRun]:
     """Return the archived runs that an event may concern. The newest runs of its id are in memory already."""
     if isinstance(event, WorkflowEvent) and child_side.is_request(event):
         return archived[-SEARCHED_MAX:]
     return [each for each in archived if each.run >= event.workflow_offset > NOWHERE][: 1 + SUCCESSORS]
 
 
-def _count(counts: Counts, record: Record, event: Fact | None, before: Phase | None, workflow: Workflow) -> None:
+def _count(counts: Counts, record: Record, event: LedgerEvent | None, before: Phase | None, workflow: Workflow) -> None:
     header = workflow.header
     minute = record.appended_at_ms // 60_000
     if isinstance(event, UndoEvent) and event.status in _UNDO_RATES:

@@ -12,7 +12,7 @@ from amends.console.views.money import Money
 from amends.console.views.run_detail import CallSummary as CallSummary
 from amends.console.views.run_detail import StepDetail, WaitingStep
 from amends.console.views.timeline import ChildRow
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.undo_checks import UndoCheck
 
 _NOT_IN_JSON = {"exclude": True}
@@ -302,7 +302,7 @@ class WorkflowDetail:
 
     row: WorkflowRow
     runs: tuple[WorkflowRow, ...]  # the newest runs of this id
-    status: WorkflowEcho  # computed from the ledger, so it exists after eviction and while no processor runs
+    status: StatusRecord  # computed from the ledger, so it exists after eviction and while no processor runs
     steps: tuple[StepDetail, ...]  # in the order of the calls
     plan: tuple[StepDetail, ...]  # the steps marked for compensation, last call first
     timeline: tuple[TimelineEvent, ...]  # without heartbeats

@@ -88,7 +88,7 @@ from amends.kafka.admin.cluster_facts import GroupFacts
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.signing.keyring import Keyring
 from amends.processors.aggregate.workflow import Workflow
-from amends.schemas.commands import Incident, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord
 from amends.schemas.facts import Resolution
 from amends.schemas.serialization.codec import decode_as
 from amends.schemas.topics import Topics
@@ -474,13 +474,13 @@ class Store:
             rows = db.all(sql, key, partition)
         return [LedgerEntry(offset, at_ms, decode_as(Resolution, value)) for offset, at_ms, value in rows]
 
-    def status(self, workflow_id: str) -> WorkflowEcho | None:
+    def status(self, workflow_id: str) -> StatusRecord | None:
         """Return the status record that the processor has published, until it evicts the workflow."""
         with self.database.reading() as db:
             value = db.one("SELECT value FROM statuses WHERE workflow_id = ?", workflow_id)
-        return None if value is None else decode_as(WorkflowEcho, value)
+        return None if value is None else decode_as(StatusRecord, value)
 
-    def statuses(self, wanted: WorkflowFilter | None = None, limit: int | None = None) -> Page[WorkflowEcho]:
+    def statuses(self, wanted: WorkflowFilter | None = None, limit: int | None = None) -> Page[StatusRecord]:
         """Return the published status records, newest first, with current counts of open incidents."""
         return self._read(workflow_queries.list_statuses, wanted or WorkflowFilter(), limit)
 

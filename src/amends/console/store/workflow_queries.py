@@ -52,8 +52,8 @@ from amends.processors.model.state.base import truncate_text
 from amends.processors.model.state.header import Header
 from amends.processors.output.status import build_status_record
 from amends.schemas.attributes.chats import INTERRUPTION
-from amends.schemas.commands import Phase, WorkflowEcho
-from amends.schemas.facts import Fact, StepEvent
+from amends.schemas.commands import Phase, StatusRecord
+from amends.schemas.facts import LedgerEvent, StepEvent
 from amends.schemas.serialization.codec import decode_as
 
 SEARCHED = ("agent", "tool", "tenant", "resource", "release")
@@ -218,12 +218,12 @@ def _list_sorted(
     return read_sorted_page(db, (sql, parameters), {"sort_key": key.type, "sort": bytes}, order, after, limit, read)
 
 
-def list_statuses(db: Reader, wanted: WorkflowFilter, limit: int | None) -> Page[WorkflowEcho]:
+def list_statuses(db: Reader, wanted: WorkflowFilter, limit: int | None) -> Page[StatusRecord]:
     counts = Counter(db.each("SELECT workflow_id, run FROM incidents INDEXED BY incidents_open WHERE is_open"))
     rows = []
     total = 0
     for (value,) in db.each("SELECT value FROM statuses INDEXED BY statuses_by_time ORDER BY started_at_ms DESC"):
-        status = decode_as(WorkflowEcho, value)
+        status = decode_as(StatusRecord, value)
         if (count := counts[status.workflow_id, status.workflow_offset]) != status.incidents_open:
             status = replace(status, incidents_open=count)
         if wanted.wants(status):
@@ -285,7 +285,7 @@ class _RunRecorder:
         self.timeline: deque[TimelineEvent] = deque(maxlen=EVENTS_MAX)
         self.lines = 0
 
-    def visit(self, record: StoredRecord, event: Fact | None, _workflow: Workflow | None) -> None:
+    def visit(self, record: StoredRecord, event: LedgerEvent | None, _workflow: Workflow | None) -> None:
         if record.offset not in self._offsets or is_heartbeat(event):
             return
         step_id = getattr(event, "step_id", None) or ""
@@ -383,7 +383,7 @@ def _describe_from_summary(
 ) -> WorkflowDetail:
     run = row.workflow_id, row.workflow_offset
     calls = list_calls(db, config, *run)
-    status = WorkflowEcho(*run, 0, row.phase, -1, agent_id=row.agent, started_at_ms=row.started_at_ms)
+    status = StatusRecord(*run, 0, row.phase, -1, agent_id=row.agent, started_at_ms=row.started_at_ms)
     return WorkflowDetail(
         row=row,
         runs=runs,
@@ -410,7 +410,7 @@ def list_calls(db: Reader, config: PartitionConfig, workflow_id: str, run: int) 
         return parse_calls(packed)
     tracker = RunTracker(0, run, is_stored=True)
 
-    def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
+    def visit(record: StoredRecord, event: LedgerEvent | None, workflow: Workflow | None) -> None:
         if workflow is not None and workflow.header.started_offset == run:
             tracker.note(record.offset, record.appended_at_ms, None, event)
 

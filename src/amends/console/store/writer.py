@@ -35,7 +35,7 @@ from amends.kafka.signing.keyring import Keyring
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state.base import truncate_text
 from amends.schemas.attributes.incidents import UNCONFIRMED, UNCONFIRMED_BY
-from amends.schemas.commands import Incident, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord
 from amends.schemas.keys import incident_id, is_archive_key
 from amends.schemas.rules.incident_decisions import UNREADABLE_COMMAND
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as, encode
@@ -218,7 +218,7 @@ class Writer:
             self._statuses.pop(name, None)
             self._evicted.add(name)
             return
-        status = decode_as(WorkflowEcho, record.value, record)
+        status = decode_as(StatusRecord, record.value, record)
         if name not in self._statuses or status.folded_to >= self._statuses[name].folded_to:
             self._statuses[name] = _Status(name, status.folded_to, status.started_at_ms, portable_value(record, status))
 

@@ -70,7 +70,7 @@ def find_comparison(incident: Incident, entries: Iterable[LedgerEntry]) -> Compa
     failed = None
     read_at_ms = 0
     for entry in entries:
-        event = entry.fact
+        event = entry.event
         if not incident.workflow_offset <= entry.offset <= incident.folded_to:
             continue
         if isinstance(event, StepEvent) and event.step_id == incident.step_id:

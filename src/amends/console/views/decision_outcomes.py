@@ -9,7 +9,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.header import Header
 from amends.processors.model.state.step import Step
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
-from amends.schemas.facts import Decision, Fact, Party, Resolution, WorkflowEvent
+from amends.schemas.facts import Decision, LedgerEvent, Party, Resolution, WorkflowEvent
 from amends.schemas.rules.undo_requests import CONFIRM
 
 APPLIED = "applied"
@@ -38,14 +38,14 @@ class RunState(NamedTuple):
         return cls(workflow.header, tuple(workflow.steps))
 
 
-def is_operator_decision(event: Fact | None) -> bool:
+def is_operator_decision(event: LedgerEvent | None) -> bool:
     """Return whether an event belongs in the audit trail, as the application's undo does too."""
     if not isinstance(event, (Resolution, WorkflowEvent)):
         return False
     return event.writer is Party.PERSON or event.attributes.get(UNDO_REQUEST) == CONFIRM
 
 
-def find_outcome(event: Fact, offset: int, before: RunState | None, after: Workflow | None) -> tuple[str, str]:
+def find_outcome(event: LedgerEvent, offset: int, before: RunState | None, after: Workflow | None) -> tuple[str, str]:
     """Return the outcome of the decision at `offset`, and why it was not applied."""
     if before is None or after is None:
         return IGNORED, NO_RUN

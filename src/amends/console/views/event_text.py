@@ -15,13 +15,13 @@ from amends.schemas.attributes.undo_requests import FINDING, UNDO_REQUEST
 from amends.schemas.attributes.undos import REPORTED_DONE
 from amends.schemas.attributes.workflows import PAUSED
 from amends.schemas.facts import (
-    Carry,
     Decision,
-    Fact,
     Failure,
+    LedgerEvent,
     Origin,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     StepStatus,
     Timeout,
@@ -89,7 +89,7 @@ _TIMEOUT = {
     TimeoutKind.DEADLINE: "the workflow missed its deadline",
     TimeoutKind.STEP: "the call's lease expired",
     TimeoutKind.UNDO: "the undo's lease expired",
-    TimeoutKind.LADDER: "outcome still unknown; no probe or re-send is left to try",
+    TimeoutKind.RECONCILIATION: "outcome still unknown; no probe or re-send is left to try",
     TimeoutKind.WINDOW: "the undo window closes soon or has closed",
 }
 _DECISION: Mapping[str, str] = {
@@ -109,7 +109,7 @@ _DECISION: Mapping[str, str] = {
 _ACTION: Mapping[str, str] = {Action.RETRY_NOW: "retry the undo now", Action.REDRIVE: "redrive the dead letter"}
 
 
-def describe_ledger_event(event: Fact, tools: Mapping[str, str]) -> tuple[str, str]:
+def describe_ledger_event(event: LedgerEvent, tools: Mapping[str, str]) -> tuple[str, str]:
     """Return an event's writer and its description. `tools` maps step ids to display names."""
     match event:
         case StepEvent():
@@ -130,17 +130,17 @@ def describe_ledger_event(event: Fact, tools: Mapping[str, str]) -> tuple[str, s
         case Timeout():
             subject = f"{tools.get(event.step_id, event.step_id[:8])}: " if event.step_id else ""
             return "processor", f"timeout proposed: {subject}{_TIMEOUT[event.kind]}"
-        case Carry() if lookup := parse_lookup(event):
+        case Snapshot() if lookup := parse_lookup(event):
             return "reader", "lookup of a thread" if lookup.thread else f"lookup of workflow {lookup.workflow_id!r}"
-        case Carry() if report := parse_report(event, 0):
+        case Snapshot() if report := parse_report(event, 0):
             return "processor", f"status of workflow {report[1].workflow_id!r} reported to its thread"
-        case Carry():
+        case Snapshot():
             return "processor", "state snapshot written"
         case _:
             assert_never(event)
 
 
-def classify_event(event: Fact | None) -> tuple[str, str]:
+def classify_event(event: LedgerEvent | None) -> tuple[str, str]:
     """Return an event's kind and its status, as single words in lower case. None is an unreadable record."""
     match event:
         case StepEvent():

@@ -43,7 +43,7 @@ from amends.schemas.attributes.undos import CALLBACK
 from amends.schemas.contract import Contract, Effect, UndoTerms
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Origin,
     Resolution,
     StepEvent,
@@ -102,7 +102,7 @@ class RunContext:
     rolled_back: Workflow | None = None
     snapshot: Workflow | None = None
     is_partial: bool = False
-    unverified: tuple[Fact, ...] = ()
+    unverified: tuple[LedgerEvent, ...] = ()
     related_tools: Set[str] = frozenset()
     doubt: str = ""
 
@@ -150,7 +150,7 @@ class _Call:
         return None if self.contract is None else self.contract.undo
 
 
-def describe_calls(events: Iterable[Fact], context: RunContext) -> list[ExportedCall]:
+def describe_calls(events: Iterable[LedgerEvent], context: RunContext) -> list[ExportedCall]:
     """Return a run's calls in the order in which they began."""
     calls = _collect_calls(events, context)
     judged = _judge_undos(calls, context)
@@ -185,7 +185,7 @@ def describe_calls(events: Iterable[Fact], context: RunContext) -> list[Exported
 # --- collecting the calls ---------------------------------------------------------------------------------------------
 
 
-def _collect_calls(events: Iterable[Fact], context: RunContext) -> dict[str, _Call]:
+def _collect_calls(events: Iterable[LedgerEvent], context: RunContext) -> dict[str, _Call]:
     calls: dict[str, _Call] = {}
     if (snapshot := context.snapshot) is not None:
         calls = {s.step_id: _restore_call(s, snapshot) for s in snapshot.steps if s.attempts and s.child is None}

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from amends.console.views.incident_versions import combine_partition_records, is_stale_tombstone, newer_incident_record
-from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.keys import incident_id_of, is_archive_key
 from amends.schemas.rules.interrupted_turns import is_uncontinued
 from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as
@@ -53,7 +53,7 @@ class Unreadable:
 
 
 @dataclass(slots=True)
-class LatestByKey[Row: (WorkflowEcho, Incident)]:
+class LatestByKey[Row: (StatusRecord, Incident)]:
     """The current row for each key of a compacted topic."""
 
     kind: type[Row]
@@ -111,7 +111,7 @@ class WorkflowFilter:
     vacant: bool = False
     interrupted: bool = False
 
-    def wants(self, row: WorkflowEcho) -> bool:
+    def wants(self, row: StatusRecord) -> bool:
         return (
             (not self.phases or row.phase in self.phases)
             and self._was_entered(row)
@@ -121,13 +121,13 @@ class WorkflowFilter:
             and not (self.interrupted and not is_uncontinued(row))
         )
 
-    def _was_entered(self, row: WorkflowEcho) -> bool:
+    def _was_entered(self, row: StatusRecord) -> bool:
         """Return whether `agent` started or resumed the workflow at or after `started_since_ms`."""
         entered = ((row.agent_id, row.started_at_ms), *((each.agent_id, each.at_ms) for each in row.resumptions))
         return any(self.agent in (None, who) and at_ms >= (self.started_since_ms or 0) for who, at_ms in entered)
 
 
-def with_open_incidents(rows: Iterable[WorkflowEcho], incidents: Iterable[Incident]) -> list[WorkflowEcho]:
+def with_open_incidents(rows: Iterable[StatusRecord], incidents: Iterable[Incident]) -> list[StatusRecord]:
     """Return the rows with current counts of open incidents.
 
     The count in a status record can be out of date, because the record is written when the phase changes.

@@ -28,11 +28,11 @@ from amends.processors.store.workflow_store import Slot, WorkflowStore
 from amends.processors.transitions import child_side, reducer
 from amends.processors.transitions.acknowledgements import incident_version
 from amends.schemas.attributes.workflows import RELEASE, TENANT
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.facts import (
     UNKNOWN_OFFSET,
-    Carry,
-    Fact,
+    LedgerEvent,
+    Snapshot,
     StepEvent,
     Timeout,
     TimeoutKind,
@@ -61,7 +61,7 @@ class StoredRecord(NamedTuple):
     ignored: str = ""  # why the signature check rejected it
 
 
-def parse_event(record: LedgerRecord) -> Fact | None:
+def parse_event(record: LedgerRecord) -> LedgerEvent | None:
     """Return a record's event, or None if the processor would find it unreadable."""
     try:
         return read_event(record)
@@ -103,7 +103,7 @@ class WorkflowReplay:
         if (snapshot := assembler.newest(0)) is not None:
             snapshot.put_into(self._slots, self._contracts, self._key, started)
 
-    def apply(self, record: LedgerRecord, event: Fact | None, gaps: Gaps = ()) -> Workflow | None:
+    def apply(self, record: LedgerRecord, event: LedgerEvent | None, gaps: Gaps = ()) -> Workflow | None:
         """Apply the next record, whose `parse_event` is `event`. Return its run, or None if that run is not known."""
         applier = self._applier
         applier.idle_gaps.gaps = list(gaps)
@@ -137,14 +137,14 @@ class WorkflowReplay:
     def apply_entry(self, started: int, entry: LedgerEntry) -> Workflow | None:
         """Apply a decoded record to the run that began at `started`. Return the run, or None if the rules raised."""
         slot = self._slots.find(self._key, started) or self._slots.add(self._key, started)
-        if entry.fact is None:
+        if entry.event is None:
             reducer.apply_unreadable(self._slots.hot(slot), entry.offset, entry.appended_at_ms, "")
         else:
             record = StoredRecord(entry.offset, entry.appended_at_ms, self._key, None)
-            self._applier.apply_decoded(slot, entry.fact, record)
-        return self._slots.hot(slot) if self._finish(entry.offset, entry.fact) else None
+            self._applier.apply_decoded(slot, entry.event, record)
+        return self._slots.hot(slot) if self._finish(entry.offset, entry.event) else None
 
-    def _finish(self, offset: int, event: Fact | None) -> bool:
+    def _finish(self, offset: int, event: LedgerEvent | None) -> bool:
         """Drain the applier. Log an error that a readable event caused, and return whether there was none."""
         errors = [] if event is None else [reason for _, reason in self._applier.dead]
         for reason in errors:
@@ -190,7 +190,7 @@ class ReplayedRun:
 
 
 def replay_entries(
-    workflow_id: str, started: int, entries: Sequence[LedgerEntry], status: WorkflowEcho | None = None
+    workflow_id: str, started: int, entries: Sequence[LedgerEntry], status: StatusRecord | None = None
 ) -> ReplayedRun:
     """Replay the run that began at offset `started`, from its start or, if that has expired, from its snapshot.
 
@@ -200,7 +200,7 @@ def replay_entries(
             gap of the partition, which one run's events do not show.
     """
     named = (UNKNOWN_OFFSET, started)
-    own = [e for e in entries if e.offset >= started and (e.fact is None or e.fact.workflow_offset in named)]
+    own = [e for e in entries if e.offset >= started and (e.event is None or e.event.workflow_offset in named)]
     if status is not None and status.workflow_offset == started:
         own = [entry for entry in own if not is_heartbeat_timeout(entry, status.epoch)]
     replay = WorkflowReplay(workflow_id)
@@ -218,18 +218,18 @@ def replay_entries(
             replay.apply_entry(*later.popleft())
         if workflow is not None and entry.offset <= workflow.header.applied_to:  # the snapshot includes it
             continue
-        before = RunState.capture(workflow) if workflow is not None and is_operator_decision(entry.fact) else None
+        before = RunState.capture(workflow) if workflow is not None and is_operator_decision(entry.event) else None
         if (workflow := replay.apply_entry(started, entry)) is None:
             return ReplayedRun(own)  # the processor has opened a `poisoned` incident, which must stay decidable
-        if before is not None and entry.fact is not None:
-            outcomes[entry.offset] = find_outcome(entry.fact, entry.offset, before, workflow)[0]
+        if before is not None and entry.event is not None:
+            outcomes[entry.offset] = find_outcome(entry.event, entry.offset, before, workflow)[0]
         ever_open.update(index_open_incidents(workflow))
     return ReplayedRun(own, workflow, outcomes, frozenset(ever_open))
 
 
 def _list_later_runs_entries(entries: Sequence[LedgerEntry], started: int) -> deque[tuple[int, LedgerEntry]]:
     """Return the entries of the runs that began after the offset `started`, each with the start of its run."""
-    runs = {entry.offset: entry.fact.workflow_offset for entry in entries if entry.fact is not None}
+    runs = {entry.offset: entry.event.workflow_offset for entry in entries if entry.event is not None}
     runs |= {start: start for start in runs.values()}
     return deque((runs[entry.offset], entry) for entry in entries if runs.get(entry.offset, started) > started)
 
@@ -244,7 +244,7 @@ def index_open_incidents(workflow: Workflow) -> dict[IncidentKey, StoredIncident
 
 def is_heartbeat_timeout(entry: LedgerEntry, epoch_min: int = 0) -> bool:
     """Return whether an entry proposes that the agent of this epoch, or of a later one, has missed its heartbeats."""
-    event = entry.fact
+    event = entry.event
     if not isinstance(event, Timeout) or event.attributes:  # with attributes, it is a report about a lane
         return False
     return event.kind is TimeoutKind.HEARTBEAT and event.epoch >= epoch_min
@@ -252,7 +252,7 @@ def is_heartbeat_timeout(entry: LedgerEntry, epoch_min: int = 0) -> bool:
 
 def _encode_snapshots(workflow_id: str, entries: Iterable[LedgerEntry]) -> list[StoredRecord]:
     return [
-        StoredRecord(entry.offset, entry.appended_at_ms, workflow_id.encode(), encode_value(entry.fact))
+        StoredRecord(entry.offset, entry.appended_at_ms, workflow_id.encode(), encode_value(entry.event))
         for entry in entries
-        if isinstance(entry.fact, Carry)
+        if isinstance(entry.event, Snapshot)
     ]

@@ -25,7 +25,7 @@ from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.output.summaries import describe_share, fate, find_awaited_step, find_sent_key
 from amends.schemas.attributes.undos import AFTER_UNDO
 from amends.schemas.contract import lane_of
-from amends.schemas.facts import Fact, Failure, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
+from amends.schemas.facts import Failure, LedgerEvent, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
 
 VALUE_BYTES_MAX = 4_000
 ATTEMPTS_MAX = 50
@@ -144,7 +144,7 @@ class StepValues:
     probe_error: str = ""
     undo_attempts: dict[tuple[int, int], AttemptDetail] = field(default_factory=dict)
 
-    def add(self, event: Fact, at_ms: int) -> None:
+    def add(self, event: LedgerEvent, at_ms: int) -> None:
         if isinstance(event, (StepEvent, Resolution)):
             self.result = self.result or shorten_value(event.output_payload)
             for name, resource in event.external_resource_ids.items():

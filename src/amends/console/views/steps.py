@@ -20,7 +20,7 @@ from amends.processors.steps import call_attempts
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Origin,
     Resolution,
     StepEvent,
@@ -36,11 +36,11 @@ _EVIDENCE = {Decision.PRESENT: "present", Decision.ABSENT: "absent", Decision.MA
 
 @dataclass(frozen=True, slots=True)
 class LedgerEntry:
-    """A ledger event with its offset and append time. `fact` is None if the record is unreadable."""
+    """A ledger event with its offset and append time. `event` is None if the record is unreadable."""
 
     offset: int
     appended_at_ms: int
-    fact: Fact | None
+    event: LedgerEvent | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +68,9 @@ def build_step_rows(
     first_events: dict[str, StepEvent] = {}
     entries_by_step: dict[str, list[LedgerEntry]] = {}
     for item in entries:
-        if isinstance(item.fact, StepEvent):
-            first_events.setdefault(item.fact.step_id, item.fact)
-        if (step_id := getattr(item.fact, "step_id", "")) in first_events:
+        if isinstance(item.event, StepEvent):
+            first_events.setdefault(item.event.step_id, item.event)
+        if (step_id := getattr(item.event, "step_id", "")) in first_events:
             entries_by_step.setdefault(step_id, []).append(item)
     rows = [_build_row(first, entries_by_step[step_id], workflow) for step_id, first in first_events.items()]
     return rows if workflow is None else [_with_undo(row, workflow, needs_check) for row in rows]
@@ -85,7 +85,7 @@ def _build_row(first: StepEvent, entries: Sequence[LedgerEntry], workflow: Workf
     effect = Effect.UNCLASSIFIED
     evidence = ""
     for item in entries:
-        event = item.fact
+        event = item.event
         if isinstance(event, StepEvent):
             step = call_attempts.apply_step_event(step, event, None, item.offset, item.appended_at_ms)
             resources.update(event.external_resource_ids)
@@ -115,7 +115,7 @@ def _build_row(first: StepEvent, entries: Sequence[LedgerEntry], workflow: Workf
         attempts=tuple(attempts.items()),
         evidence=evidence,
         external_resource_ids=tuple(resources.items()),
-        verified=any(isinstance(item.fact, UndoEvent) and item.fact.verified for item in entries),
+        verified=any(isinstance(item.event, UndoEvent) and item.event.verified for item in entries),
         tables=tables,
     )
 
@@ -146,9 +146,9 @@ def _with_undo(row: StepRow, workflow: Workflow, needs_check: Container[str]) ->
 def recorded_contract(step_id: str | None, entries: Iterable[LedgerEntry]) -> Contract | None:
     """Return the contract that was recorded with a step, or None if it has expired or is unreadable."""
     for item in entries:
-        if isinstance(item.fact, StepEvent) and item.fact.step_id == step_id and item.fact.contract is not None:
+        if isinstance(item.event, StepEvent) and item.event.step_id == step_id and item.event.contract is not None:
             try:
-                return decode_as(Contract, item.fact.contract)
+                return decode_as(Contract, item.event.contract)
             except UnreadableRecord:
                 return None
     return None

@@ -24,8 +24,16 @@ from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
 from amends.schemas.attributes.jobs import CHOICE, REWRITTEN
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.attributes.workflows import OUTLASTED, PAUSE_KIND, PAUSED, PAUSED_UNTIL
-from amends.schemas.commands import Incident, IncidentState, WorkflowEcho
-from amends.schemas.facts import UNKNOWN_OFFSET, Fact, Resolution, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import Incident, IncidentState, StatusRecord
+from amends.schemas.facts import (
+    UNKNOWN_OFFSET,
+    LedgerEvent,
+    Resolution,
+    StepEvent,
+    StepStatus,
+    WorkflowEvent,
+    WorkflowStatus,
+)
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.pauses import PauseKind
 from amends.schemas.text import shell_command
@@ -59,7 +67,7 @@ class WorkflowReport:
 
     workflow_id: str
     workflow_offset: int
-    echo: WorkflowEcho | None
+    echo: StatusRecord | None
     moments: tuple[TimelineEntry, ...]
     steps: tuple[StepRow, ...]
     open: tuple[str, ...]
@@ -69,7 +77,7 @@ class WorkflowReport:
     children: tuple[ChildRow, ...] = ()
 
 
-def paused_until(status: WorkflowEcho) -> str:
+def paused_until(status: StatusRecord) -> str:
     """Return when the workflow's pause expires, or "" if it is not paused."""
     until_ms = status.attributes.get(PAUSED_UNTIL, "")
     return format_timestamp(int(until_ms)) if until_ms.isdecimal() else ""
@@ -83,7 +91,7 @@ def resume_advice(workflow_id: str) -> str:
 
 def build_workflow_report(
     workflow_id: str,
-    status: WorkflowEcho | None,
+    status: StatusRecord | None,
     entries: Sequence[LedgerEntry],
     incidents: Sequence[Incident],
     find_warnings: Callable[[Workflow], Mapping[str, str]] = lambda workflow: {},
@@ -105,7 +113,7 @@ def build_workflow_report(
     checks = [f"Check {s.tool} ({s.step_id[:8]}). {warnings[s.step_id]}." for s in steps if s.step_id in warnings]
     obstacles = find_obstacles((i.kind, i.tool_name, i.lane) for i in incidents if i.state is IncidentState.OPEN)
     tools = _names(steps)
-    shown = [item for item in mine if not is_heartbeat(item.fact)]
+    shown = [item for item in mine if not is_heartbeat(item.event)]
     moments = _without_repeats([_moment(item, tools) for item in shown])
     to_decide = [
         incident
@@ -129,21 +137,23 @@ def build_workflow_report(
 
 
 def _parent(entries: Sequence[LedgerEntry]) -> str:
-    starts = (i.fact for i in entries if isinstance(i.fact, WorkflowEvent) and i.fact.status is WorkflowStatus.STARTED)
+    starts = (
+        i.event for i in entries if isinstance(i.event, WorkflowEvent) and i.event.status is WorkflowStatus.STARTED
+    )
     return next((event.parent_workflow_id or "" for event in starts), "")
 
 
 def _children(entries: Sequence[LedgerEntry]) -> tuple[ChildRow, ...]:
     found: dict[int, ChildRow] = {}
     for item in entries:
-        if not isinstance(item.fact, WorkflowEvent) or item.fact.child_workflow_id is None or item.fact.detached:
+        if not isinstance(item.event, WorkflowEvent) or item.event.child_workflow_id is None or item.event.detached:
             continue
-        if item.fact.status is WorkflowStatus.CHILD_STARTED:
-            found[item.offset] = ChildRow(item.fact.child_workflow_id, item.offset)
-        elif item.fact.status is WorkflowStatus.CHILD_CLOSED:
-            at = int_attribute(item.fact, CHILD_STARTED_OFFSET)
+        if item.event.status is WorkflowStatus.CHILD_STARTED:
+            found[item.offset] = ChildRow(item.event.child_workflow_id, item.offset)
+        elif item.event.status is WorkflowStatus.CHILD_CLOSED:
+            at = int_attribute(item.event, CHILD_STARTED_OFFSET)
             if at in found:
-                found[at] = replace(found[at], closed_as=item.fact.closed_as or "")
+                found[at] = replace(found[at], closed_as=item.event.closed_as or "")
     return tuple(found.values())
 
 
@@ -157,20 +167,20 @@ def _newest_start(entries: Sequence[LedgerEntry]) -> int:
     starts = [
         item.offset
         for item in entries
-        if isinstance(item.fact, WorkflowEvent)
-        and item.fact.status is WorkflowStatus.STARTED
-        and item.fact.workflow_offset == UNKNOWN_OFFSET
+        if isinstance(item.event, WorkflowEvent)
+        and item.event.status is WorkflowStatus.STARTED
+        and item.event.workflow_offset == UNKNOWN_OFFSET
     ]
-    named = {item.fact.workflow_offset for item in entries if item.fact is not None}
+    named = {item.event.workflow_offset for item in entries if item.event is not None}
     return max(named.intersection(starts) or starts, default=UNKNOWN_OFFSET)  # no event names a retry or a resume
 
 
 def _belongs(item: LedgerEntry, begin: int) -> bool:
-    named = UNKNOWN_OFFSET if item.fact is None else item.fact.workflow_offset
+    named = UNKNOWN_OFFSET if item.event is None else item.event.workflow_offset
     return named == begin or (named == UNKNOWN_OFFSET and item.offset >= begin)
 
 
-def is_heartbeat(event: Fact | None) -> bool:
+def is_heartbeat(event: LedgerEvent | None) -> bool:
     """Return whether an event has no news for a timeline. An outcome that is written again counts too."""
     if isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.HEARTBEAT:
         return event.attributes.keys().isdisjoint((PAUSED, UNDO_REQUEST, CHOICE))
@@ -178,7 +188,7 @@ def is_heartbeat(event: Fact | None) -> bool:
 
 
 def _moment(item: LedgerEntry, tools: dict[str, str]) -> TimelineEntry:
-    who, what = ("", UNREADABLE) if item.fact is None else describe_ledger_event(item.fact, tools)
+    who, what = ("", UNREADABLE) if item.event is None else describe_ledger_event(item.event, tools)
     return TimelineEntry(item.offset, item.appended_at_ms, who, what)
 
 
@@ -223,7 +233,7 @@ def _is_outstanding(row: StepRow, workflow: Workflow | None) -> bool:
     return workflow is not None and step is not None and step.number in workflow.outstanding
 
 
-def _to_do(status: WorkflowEcho | None, incidents: Sequence[Incident]) -> list[str]:
+def _to_do(status: StatusRecord | None, incidents: Sequence[Incident]) -> list[str]:
     if incidents:
         return [
             f"resolve incident {i.incident_id[:8]}: {i.summary}. See: amends incidents show {i.incident_id[:8]}"
@@ -237,7 +247,7 @@ def _to_do(status: WorkflowEcho | None, incidents: Sequence[Incident]) -> list[s
     return []
 
 
-def _pause(status: WorkflowEcho) -> list[str]:
+def _pause(status: StatusRecord) -> list[str]:
     if PAUSED not in status.attributes:
         return []
     is_job = status.attributes.get(PAUSE_KIND) == PauseKind.RETRY
@@ -249,7 +259,7 @@ def _pause(status: WorkflowEcho) -> list[str]:
 
 
 def _waits(
-    status: WorkflowEcho | None,
+    status: StatusRecord | None,
     workflow: Workflow | None,
     entries: Sequence[LedgerEntry],
     to_decide: Sequence[Incident],
@@ -263,8 +273,8 @@ def _waits(
     asked = {incident.step_id for incident in to_decide}
     values: defaultdict[str | None, StepValues] = defaultdict(StepValues)
     for item in entries:
-        if isinstance(item.fact, Resolution):
-            values[item.fact.step_id].add(item.fact, item.appended_at_ms)
+        if isinstance(item.event, Resolution):
+            values[item.event.step_id].add(item.event, item.appended_at_ms)
     lines = []
     for step in workflow.steps:
         wait = describe_step_wait(workflow, step, obstacles, values[step.step_id].probe_error)

@@ -29,8 +29,10 @@ class LaterWriters(NamedTuple):
 def find_later_writers(store: Store, run: RunId, step: Step) -> LaterWriters:
     """Return the later writers of what a run's step wrote. The run itself can be one."""
     found = LaterWriters([], [], [], is_final=False)
-    facts = (each.fact for each in store.ledger_entries(run[0]) if each.offset >= run[1])
-    events = [each for each in facts if isinstance(each, StepEvent | UndoEvent) and each.step_id == step.step_id]
+    ledger_events = (each.event for each in store.ledger_entries(run[0]) if each.offset >= run[1])
+    events = [
+        each for each in ledger_events if isinstance(each, StepEvent | UndoEvent) and each.step_id == step.step_id
+    ]
     outputs = (each.output_payload for each in events if isinstance(each, StepEvent))
     created = {name for output in outputs for name in created_ids(step, output)}
     with store.reading_runs() as runs:
@@ -83,7 +85,7 @@ def _list_new_values(events: list[StepEvent | UndoEvent]) -> set[str]:
 def _may_have_written(store: Store, writer: LaterUse, values: set[str]) -> bool:
     """Return False if a workflow's calls show none of the values, as after a colleague's edit or a relative write."""
     try:
-        events = [each.fact for each in store.ledger_entries(writer.workflow_id) if isinstance(each.fact, StepEvent)]
+        events = [each.event for each in store.ledger_entries(writer.workflow_id) if isinstance(each.event, StepEvent)]
     except PayloadsUnavailableError:
         return True
     payloads = (payload for each in events for payload in (each.input_payload, each.output_payload, each.written))

@@ -16,7 +16,7 @@ from amends.integrations.durable.model import call_group
 from amends.producers import Runtime
 from amends.producers.extension.model import OLDEST, Effect, History, HistoryGone, ReadHistory, filter_by_run
 from amends.schemas.attributes.calls import OWN_KEY
-from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, StepEvent, WorkflowEvent
 
 WORKFLOWS_MAX = 2_000
 
@@ -46,7 +46,7 @@ class RunIndex:
         self._lock = threading.Lock()
         self._read_to = workflow_offset
         self._first: dict[str, int] = {}  # call group -> the offset of its first event
-        self._children: dict[int, Fact] = {}  # the events about child workflows, by offset
+        self._children: dict[int, LedgerEvent] = {}  # the events about child workflows, by offset
 
     def find_flow(self, group: str, to_offset: int) -> HistoryFlow:
         """Return the events up to `to_offset` that are about the calls of `group` or about child workflows."""

@@ -27,7 +27,7 @@ from amends.producers.extension.model import (
     workflow_event,
 )
 from amends.schemas.attributes.calls import ABANDONED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 
 REASON_MAX = 300
@@ -60,7 +60,7 @@ class Reporter:
         self._status = status
 
     @classmethod
-    def from_status(cls, runtime: Runtime, last: WorkflowEcho) -> Reporter:
+    def from_status(cls, runtime: Runtime, last: StatusRecord) -> Reporter:
         """Return the reporter for the run that a status record describes."""
         status = StatusView(last.workflow_offset, last.epoch, last.phase, turns=last.turns)
         return cls(runtime, ScopeConfig(last.workflow_id, last.agent_id), status)

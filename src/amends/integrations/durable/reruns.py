@@ -7,8 +7,8 @@ import time
 from amends.integrations.durable.model import Execution, State
 from amends.integrations.durable.reports import end_workflow
 from amends.producers import Runtime
-from amends.producers.extension.model import TURNED_PHASES, is_rollback_over
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.producers.extension.model import ROLLBACK_PHASES, is_rollback_over
+from amends.schemas.commands import Phase, StatusRecord
 from amends.tools.errors import still_waiting
 
 ROLLBACK_WITHIN_S = 60
@@ -34,7 +34,7 @@ def await_rollback(runtime: Runtime, failed_id: str) -> None:
         status = runtime.ledger.last_status(failed_id)
 
 
-def _is_in_progress(status: WorkflowEcho) -> bool:
-    if status.phase in TURNED_PHASES:
+def _is_in_progress(status: StatusRecord) -> bool:
+    if status.phase in ROLLBACK_PHASES:
         return not is_rollback_over(status)
     return status.phase is Phase.RUNNING and not status.vacant_since_ms  # nothing is undone past a pivot

@@ -12,7 +12,7 @@ from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.producers import Runtime
 from amends.producers.extension.kafka import find_kafka_settings
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.keys import is_archive_key, record_key
 from amends.schemas.serialization.codec import UnreadableRecord, decode_as
 
@@ -31,9 +31,9 @@ class Statuses:
         self._thread = ThreadPoolExecutor(1, "amends-statuses")  # a consumer must stay in one thread
         self._reader: PartitionReader | None = None
         self._next: dict[TopicPartition, int] = {}
-        self._latest: dict[bytes, WorkflowEcho] = {}
+        self._latest: dict[bytes, StatusRecord] = {}
 
-    async def read(self) -> list[WorkflowEcho]:
+    async def read(self) -> list[StatusRecord]:
         """Return the latest record of each workflow whose id has the prefix. Raises if Kafka is down."""
         return await asyncio.wrap_future(self._thread.submit(self._read))
 
@@ -42,7 +42,7 @@ class Statuses:
         self._thread.submit(self._reset)
         self._thread.shutdown(wait=False)
 
-    def _read(self) -> list[WorkflowEcho]:
+    def _read(self) -> list[StatusRecord]:
         ledger = self._runtime.ledger
         kafka = find_kafka_settings(self._runtime)
         if kafka is None:  # a ledger in memory has only the workflows of this process
@@ -85,7 +85,7 @@ class Statuses:
                 del self._latest[key]
             return
         try:
-            status = decode_as(WorkflowEcho, record.value, record)
+            status = decode_as(StatusRecord, record.value, record)
         except UnreadableRecord as error:
             logger.warning("%s[%d]@%d: %s", record.topic, record.partition, record.offset, error)
             return

@@ -28,9 +28,9 @@ from amends.integrations.durable.shared_work import Judge, awaits_verdict, build
 from amends.integrations.durable.statuses import Statuses
 from amends.producers import Runtime
 from amends.producers.extension import clock, recording_runtime
-from amends.producers.extension.model import TURNED_PHASES
+from amends.producers.extension.model import ROLLBACK_PHASES
 from amends.schemas.attributes.children import SHARED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.shared_work import Verdict
 from amends.tools.definition.durations import Duration, duration_ms
 
@@ -95,7 +95,7 @@ class Watcher:
         self._given = runtime
         self._find_callers = find_callers
         self._note_rollback = note_rollback
-        self._statuses: Mapping[str, WorkflowEcho] = {}
+        self._statuses: Mapping[str, StatusRecord] = {}
         self._interval_ms = duration_ms(interval)
         self._lease_ms = None if lease is None else duration_ms(lease)
         self._warned_at_ms: dict[str, int] = {}
@@ -139,22 +139,22 @@ class Watcher:
             statuses.close()
         await asyncio.gather(*(self._serve(runtime, status, _Schedule(), slots) for status in found))
 
-    async def _read(self, statuses: Statuses) -> list[WorkflowEcho]:
+    async def _read(self, statuses: Statuses) -> list[StatusRecord]:
         """Return the workflows that run or await a verdict, and rolled back ones, which the engine may still run."""
         self._statuses = {each.workflow_id: each for each in await statuses.read()}
-        return [each for each in self._statuses.values() if _is_open(each) or each.phase in TURNED_PHASES]
+        return [each for each in self._statuses.values() if _is_open(each) or each.phase in ROLLBACK_PHASES]
 
     def _renew_every_ms(self, runtime: Runtime) -> int:
         return (self._lease_ms or runtime.settings.lease_ms) // RENEWALS_PER_LEASE
 
     async def _serve(
-        self, runtime: Runtime, status: WorkflowEcho, schedule: _Schedule, slots: asyncio.Semaphore
+        self, runtime: Runtime, status: StatusRecord, schedule: _Schedule, slots: asyncio.Semaphore
     ) -> None:
         async with slots:
             schedule.asked_at_ms = clock.elapsed_ms()
             try:
                 async with asyncio.timeout(ASK_WITHIN_S):
-                    if status.phase in TURNED_PHASES and self._note_rollback is not None:
+                    if status.phase in ROLLBACK_PHASES and self._note_rollback is not None:
                         await _in_thread(self._note_rollback, status.workflow_id)
                     if awaits_verdict(status):
                         await self._judge(runtime, status)
@@ -172,7 +172,7 @@ class Watcher:
                 schedule.written_at_ms = None
                 self._warn("cannot write to the ledger", error, status.workflow_id)
 
-    async def _judge(self, runtime: Runtime, status: WorkflowEcho) -> None:
+    async def _judge(self, runtime: Runtime, status: StatusRecord) -> None:
         """Give the verdict on shared work. If it is not written, the status stays the same and is served again."""
         finding = Verdict.UNKNOWN, "its other callers cannot be listed"
         if self._find_callers is not None:
@@ -182,7 +182,7 @@ class Watcher:
             await _in_thread(runtime.ledger.write, build_verdict(status, finding))
 
     def _choose_write(
-        self, runtime: Runtime, status: WorkflowEcho, execution: Execution | None, schedule: _Schedule
+        self, runtime: Runtime, status: StatusRecord, execution: Execution | None, schedule: _Schedule
     ) -> Callable[[], object] | None:
         reporter = Reporter.from_status(runtime, status)
         now_ms = clock.elapsed_ms()
@@ -260,15 +260,15 @@ async def _call[T](function: Callable[[str], T | Awaitable[T]], workflow_id: str
     return await answer if inspect.isawaitable(answer) else answer
 
 
-def _is_open(status: WorkflowEcho) -> bool:
+def _is_open(status: StatusRecord) -> bool:
     return status.phase is Phase.RUNNING or awaits_verdict(status)
 
 
-def _key(status: WorkflowEcho) -> _Key:
+def _key(status: StatusRecord) -> _Key:
     return status.workflow_id, status.workflow_offset, status.phase, awaits_verdict(status)
 
 
-def _is_due(status: WorkflowEcho, schedule: _Schedule, longest_ms: int) -> bool:
+def _is_due(status: StatusRecord, schedule: _Schedule, longest_ms: int) -> bool:
     if schedule.is_over or (schedule.task is not None and not schedule.task.done()):
         return False
     idle_ms = clock.wall_ms() - status.timestamp_ms

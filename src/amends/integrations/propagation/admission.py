@@ -20,7 +20,7 @@ from typing import Any
 
 from amends.integrations.propagation.tickets import Ticket
 from amends.producers.extension.model import (
-    TURNED_PHASES,
+    ROLLBACK_PHASES,
     History,
     KnownChildren,
     LedgerPosition,
@@ -33,7 +33,7 @@ from amends.producers.extension.model import (
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.jobs import STALLED
 from amends.schemas.attributes.workflows import BLOCKED
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.facts import UNKNOWN_OFFSET, WorkflowEvent
 from amends.schemas.rules.jobs import Attempt, judge_attempt
 from amends.tools.errors import LedgerUnavailable, Rejected, WorkflowTurned, still_waiting
@@ -46,7 +46,7 @@ GENERATIONS_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class AskStatus:
-    """Get the current `WorkflowEcho` of a run or, with `after_rollback`, the one after a limited wait for its undos."""
+    """Get the current `StatusRecord` of a run or, with `after_rollback`, the one after a limited wait for its undos."""
 
     workflow_id: str
     workflow_offset: int
@@ -107,9 +107,9 @@ def recheck_flow(ticket: Ticket) -> AdmissionFlow:
             yield from _require_caller(ParentReference.read(ticket.parent), ticket.position)
 
 
-def _require_caller(caller: ParentReference, position: int) -> Generator[Request, Any, WorkflowEcho]:
+def _require_caller(caller: ParentReference, position: int) -> Generator[Request, Any, StatusRecord]:
     """Return the caller's status, unless a rollback includes the request."""
-    own: WorkflowEcho = yield AskStatus(caller.workflow_id, caller.workflow_offset)
+    own: StatusRecord = yield AskStatus(caller.workflow_id, caller.workflow_offset)
     if own.workflow_offset != caller.workflow_offset:
         raise Rejected(
             f"the caller's workflow {caller.workflow_id!r} has closed, and its id belongs to a newer workflow. It is "
@@ -120,7 +120,7 @@ def _require_caller(caller: ParentReference, position: int) -> Generator[Request
         raise _caller_rolled_back(own)
     status = own
     for _ in range(ANCESTORS_MAX):
-        if status.phase in TURNED_PHASES:
+        if status.phase in ROLLBACK_PHASES:
             raise _caller_rolled_back(status)
         if not status.parent_workflow_id or SHARED in status.attributes:  # shared work can outlive its parent
             break
@@ -131,7 +131,7 @@ def _require_caller(caller: ParentReference, position: int) -> Generator[Request
     return own
 
 
-def _caller_rolled_back(status: WorkflowEcho) -> WorkflowTurned:
+def _caller_rolled_back(status: StatusRecord) -> WorkflowTurned:
     return WorkflowTurned(
         f"workflow {status.workflow_id!r} has rolled back the part that sent this work, so it was not started.",
         workflow_id=status.workflow_id,

@@ -172,12 +172,14 @@ def _reference_flow(handle: WorkflowHandle) -> Generator[Effect, Any, ParentRefe
     try:
         return (yield from handle.reference_flow())
     except Rejected:
-        terms = handle.config
+        config = handle.config
         status = handle.status
         if status is None or status.phase not in (Phase.FINISHING, Phase.SUCCEEDED):
             raise
         # The workflow had succeeded when it was resumed. The service accepts only work that has finished before.
-        return ParentReference(terms.workflow_id, status.workflow_offset, status.epoch, terms.lease_ms, has_ended=True)
+        return ParentReference(
+            config.workflow_id, status.workflow_offset, status.epoch, config.lease_ms, has_ended=True
+        )
 
 
 @dataclass(frozen=True, slots=True)

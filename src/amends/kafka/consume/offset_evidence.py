@@ -42,8 +42,8 @@ from dataclasses import dataclass
 
 from amends.kafka.records import Record
 from amends.schemas.attributes.workflows import SCOPE
-from amends.schemas.commands import Command, Phase, WorkflowEcho
-from amends.schemas.facts import Fact, StepEvent, Timeout, TimeoutKind, UndoEvent, WorkflowEvent, WorkflowStatus
+from amends.schemas.commands import Command, Phase, StatusRecord
+from amends.schemas.facts import LedgerEvent, StepEvent, Timeout, TimeoutKind, UndoEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.keys import partition_for, salt_of, step_id
 from amends.schemas.serialization.codec import UnreadableRecord, decode
 from amends.schemas.serialization.registry_framing import SCHEMA_HEADER, framed_id
@@ -116,7 +116,7 @@ def find_ledger_references(records: Iterable[Record]) -> list[Reference]:
     for record in records:
         key = record.key
         event = _decoded(record)
-        if key is None or not isinstance(event, Fact):
+        if key is None or not isinstance(event, LedgerEvent):
             continue
         if (key, record.value) in seen:
             repeated_at = record.offset if repeated_at is None else repeated_at
@@ -133,7 +133,7 @@ def find_ledger_references(records: Iterable[Record]) -> list[Reference]:
     return sorted(found.values(), key=lambda reference: reference.found_at or 0)
 
 
-def _find_own_start(record: Record, event: Fact, starts: dict[int, str]) -> int | None:
+def _find_own_start(record: Record, event: LedgerEvent, starts: dict[int, str]) -> int | None:
     """Return the STARTED that an event belongs to, if a processor has confirmed the offset that the event names."""
     source = record.header("ce_source") or b""
     if isinstance(event, StepEvent) and _OWN_PRODUCER.fullmatch(b"%b %b" % (source, record.header("ce_id") or b"")):
@@ -159,8 +159,8 @@ def find_output_references(records: Iterable[Record]) -> list[Reference]:
         if not (record.header("ce_source") or b"").startswith(_PROCESSOR):
             continue
         output = _decoded(record)
-        is_run = isinstance(output, Command) or (isinstance(output, WorkflowEcho) and output.phase is not Phase.NONE)
-        if is_run and isinstance(output, Command | WorkflowEcho) and output.workflow_id.encode() == key:
+        is_run = isinstance(output, Command) or (isinstance(output, StatusRecord) and output.phase is not Phase.NONE)
+        if is_run and isinstance(output, Command | StatusRecord) and output.workflow_id.encode() == key:
             found[key] = Reference(key, output.workflow_offset)
     return list(found.values())
 

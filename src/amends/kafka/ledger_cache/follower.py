@@ -60,7 +60,7 @@ class LedgerFollower:
     Args:
         keep_ms: How long a record stays in the index after it was fetched.
         bytes_max: The maximum size of the index. The oldest records are evicted first.
-        seek_facts: The cost of one seek, as a number of records read needlessly. 0 disables tailing between reads.
+        seek_events: The cost of one seek, as a number of records read needlessly. 0 disables tailing between reads.
     """
 
     def __init__(
@@ -70,7 +70,7 @@ class LedgerFollower:
         *,
         keep_ms: int = 120_000,
         bytes_max: int = 256 * 1024 * 1024,
-        seek_facts: int = SEEK_COST_RECORDS,
+        seek_events: int = SEEK_COST_RECORDS,
     ) -> None:
         self.topic = topic
         self.looks = 0
@@ -80,7 +80,7 @@ class LedgerFollower:
         self._settings = settings
         self._keep_ms = keep_ms
         self._bytes_max = bytes_max
-        self._seek_events = seek_facts
+        self._seek_events = seek_events
         self._lock = threading.Lock()
         self._indexes: dict[int, PartitionIndex] = {}
         # The consumer's assignment. Only the consumer's thread changes it.

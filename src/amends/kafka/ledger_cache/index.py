@@ -184,9 +184,9 @@ class PartitionIndex:
         """Return whether the index is verified and has been read through `offset`."""
         return self.is_positioned and not self._unverified and self.next_offset > offset
 
-    def ask(self, from_offset: int, to_offset: int, now_ms: int, seek_facts: int) -> None:
+    def ask(self, from_offset: int, to_offset: int, now_ms: int, seek_events: int) -> None:
         """Count a read of this range in the cost model."""
-        self._credit = after_read(self._credit, from_offset, to_offset, now_ms, seek_facts=seek_facts)
+        self._credit = after_read(self._credit, from_offset, to_offset, now_ms, seek_events=seek_events)
 
     def should_keep_tailing(self, now_ms: int) -> bool:
         """Return whether to keep tailing although no read is waiting."""

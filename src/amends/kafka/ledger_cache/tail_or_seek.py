@@ -56,14 +56,14 @@ class TailCredit(Struct, frozen=True):
 
 
 def after_read(
-    previous: TailCredit | None, from_offset: int, to_offset: int, now_ms: int, *, seek_facts: int = SEEK_COST_RECORDS
+    previous: TailCredit | None, from_offset: int, to_offset: int, now_ms: int, *, seek_events: int = SEEK_COST_RECORDS
 ) -> TailCredit:
     """Return the credit after a read of this inclusive range. Pass None for a partition's first read."""
     if previous is None:
-        return TailCredit(seek_facts, to_offset + 1, now_ms)
-    credit = previous.credit + seek_facts - previous.wasted_records(from_offset, now_ms)
+        return TailCredit(seek_events, to_offset + 1, now_ms)
+    credit = previous.credit + seek_events - previous.wasted_records(from_offset, now_ms)
     return TailCredit(
-        min(max(0, credit), SEEKS_KEPT * seek_facts),
+        min(max(0, credit), SEEKS_KEPT * seek_events),
         max(previous.asked_to, to_offset + 1),
         now_ms,
     )

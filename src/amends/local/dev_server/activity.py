@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from amends.console.views.read_model import LatestByKey
 from amends.kafka.records import Record
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.facts import UndoEvent, UndoStatus
 from amends.schemas.keys import incident_id_of
 from amends.schemas.later_updates import read_warnings
@@ -29,7 +29,7 @@ class Activity:
 
     def __init__(self, topics: Topics) -> None:
         self._topics = topics
-        self._workflows = LatestByKey(WorkflowEcho)
+        self._workflows = LatestByKey(StatusRecord)
         self._incidents = LatestByKey(Incident)
 
     def apply(self, record: Record) -> str:
@@ -61,13 +61,13 @@ class Activity:
         return ", ".join(format_count(count, noun) for noun, count in counts.items() if count)
 
 
-def _last_rollback(status: WorkflowEcho | None) -> object:
+def _last_rollback(status: StatusRecord | None) -> object:
     if status is None or not (status.turns or status.phase in _ROLLED_BACK):
         return None
     return status.workflow_offset, status.turns[-1:]
 
 
-def _describe_rollback(before: WorkflowEcho | None, now: WorkflowEcho | None) -> str:
+def _describe_rollback(before: StatusRecord | None, now: StatusRecord | None) -> str:
     if now is None or _last_rollback(now) in (None, _last_rollback(before)):
         return ""
     return f"rollback  {now.workflow_id}" + (f": to the savepoint {now.savepoint}" if now.savepoint else "")

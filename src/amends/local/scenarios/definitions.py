@@ -118,8 +118,8 @@ COMPENSATOR_DIES = ArmedFault("payments", "POST /v1/refunds", "hang_after_effect
 LEDGER_REFUSES = ArmedFault("warehouse", "POST /orders", "refuse")
 
 DEMO_SCENARIOS: Mapping[str, DemoScenario] = {
-    scene.name: scene
-    for scene in (
+    scenario.name: scenario
+    for scenario in (
         DemoScenario(
             "killed",
             "The agent is killed while buying a shipping label, after the carrier has created it.\n"

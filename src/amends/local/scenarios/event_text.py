@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from amends.schemas.attributes.undos import REPORTED_DONE
-from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.facts import (
     Decision,
     Resolution,
@@ -36,7 +36,7 @@ class Line:
 class Narrator:
     """Describes records as they arrive, and remembers the phases, incidents and dead letters seen so far."""
 
-    echoes: dict[str, WorkflowEcho] = field(default_factory=dict)
+    statuses: dict[str, StatusRecord] = field(default_factory=dict)
     incidents: dict[str, Incident] = field(default_factory=dict)
     dead_letters: list[DeadLetter] = field(default_factory=list)
     step_tools: dict[str, str] = field(default_factory=dict)
@@ -61,8 +61,8 @@ class Narrator:
                 if self._again(proposed):
                     return None  # the processor repeats a timeout proposal until it is accepted
                 return _of_timeout(record, self.step_tools.get(record.step_id or "", "a step"))
-            case WorkflowEcho():
-                return self._echo(record)
+            case StatusRecord():
+                return self._describe_status(record)
             case Incident():
                 return self._incident(record)
             case DeadLetter():
@@ -75,7 +75,7 @@ class Narrator:
 
     def phase(self, workflow_id: str) -> Phase:
         """Return the last seen phase of a workflow."""
-        status = self.echoes.get(workflow_id)
+        status = self.statuses.get(workflow_id)
         return Phase.NONE if status is None else status.phase
 
     def settled(self, workflow_id: str) -> bool:
@@ -96,11 +96,11 @@ class Narrator:
         self.seen.add(what)
         return known
 
-    def _echo(self, status: WorkflowEcho) -> Line | None:
-        before = self.echoes.get(status.workflow_id)
+    def _describe_status(self, status: StatusRecord) -> Line | None:
+        before = self.statuses.get(status.workflow_id)
         if before is not None and before.folded_to > status.folded_to:
             return None
-        self.echoes[status.workflow_id] = status
+        self.statuses[status.workflow_id] = status
         if before is not None and before.phase is status.phase:
             return None
         text = {
@@ -184,7 +184,7 @@ def _of_timeout(event: Timeout, tool: str) -> Line | None:
         TimeoutKind.STEP: f"the lease of {tool} has expired without a result",
         TimeoutKind.UNDO: f"the lease of the undo of {tool} has expired without a result",
         TimeoutKind.WINDOW: f"the undo window of {tool} is closing",
-        TimeoutKind.LADDER: f"has no probe or re-send left to try for {tool}",
+        TimeoutKind.RECONCILIATION: f"has no probe or re-send left to try for {tool}",
     }
     return Line("processor", event.workflow_id, text[event.kind])
 

@@ -40,7 +40,7 @@ class ScenarioRun:
 
     def __init__(
         self,
-        scene: DemoScenario,
+        scenario: DemoScenario,
         settings: KafkaSettings,
         services: DemoServices,
         parts: ManagedProcesses,
@@ -50,18 +50,18 @@ class ScenarioRun:
         attached: bool = False,
     ) -> None:
         self.attached = attached
-        self.scene = scene
+        self.scenario = scenario
         self.services = services
         self.processes = ScenarioProcesses(parts)
         self.timeline = timeline
-        self.orders = [f"order-{run_id}-{number + 1}" for number in range(scene.orders)]
+        self.orders = [f"order-{run_id}-{number + 1}" for number in range(scenario.orders)]
         self.listener = TopicListener(settings, self._print_line, among=frozenset(self.orders) if attached else None)
         self.agent_outcomes: dict[str, AgentOutcome] = {}
         self.handled: set[tuple[str, int]] = set()
         self.agents_began_s = 0.0
-        self.processor_kills_ms = [] if attached else list(scene.processor_kills_ms)
+        self.processor_kills_ms = [] if attached else list(scenario.processor_kills_ms)
         # An external supervisor restarts attached components, which can take longer.
-        self.deadline_ms = scene.deadline_ms * (2 if attached else 1)
+        self.deadline_ms = scenario.deadline_ms * (2 if attached else 1)
         self.ending = ScenarioResult()
 
     def run(self) -> ScenarioResult:
@@ -80,7 +80,7 @@ class ScenarioRun:
     # --- startup ------------------------------------------------------------------------------------------------------
 
     def _start(self) -> None:
-        for fault in self.scene.faults:
+        for fault in self.scenario.faults:
             self.services.set_fault(self._base(fault.service), fault.call, fault.fault, fault.times)
         self.listener.start()
         if not self.attached:
@@ -89,7 +89,7 @@ class ScenarioRun:
         self.agents_began_s = time.monotonic()
         for order in self.orders:
             says = functools.partial(self.timeline.say, "agent", workflow_id=order)
-            agent = self.processes.start_agent(order, method, mail=self.scene.mail, on_line=says)
+            agent = self.processes.start_agent(order, method, mail=self.scenario.mail, on_line=says)
             self.timeline.say("demo", f"started the agent (pid {agent.pid})", order)
 
     def _start_parts(self) -> None:
@@ -165,7 +165,7 @@ class ScenarioRun:
             return True
         self.processes.compensators.remove(caller)
         self.timeline.say("demo", f"SIGKILL to {caller.name} (pid {caller.pid}) during that call")
-        if self.scene.restarts:
+        if self.scenario.restarts:
             another = self.processes.start_compensator()
             self.timeline.say("demo", f"started {another.name} (pid {another.pid})")
         return True
@@ -198,7 +198,7 @@ class ScenarioRun:
 
     def _expected_effects(self) -> dict[str, Mapping[Kind, ExpectedState]]:
         return {
-            order: self.scene.expected(self.agent_outcomes.get(order, AgentOutcome(AgentExit.FAILED)))
+            order: self.scenario.expected(self.agent_outcomes.get(order, AgentOutcome(AgentExit.FAILED)))
             for order in self.orders
         }
 
@@ -206,11 +206,11 @@ class ScenarioRun:
         """Return how the incidents and dead letters differ from those that the scenario expects."""
         incidents, letters = self.listener.ask(lambda n: (list(n.incidents.values()), len(n.dead_letters)))
         wrong = []
-        if len(incidents) < self.scene.incidents_min:
+        if len(incidents) < self.scenario.incidents_min:
             wrong.append("missing: an incident")
-        if letters < self.scene.dead_letters_min:
+        if letters < self.scenario.dead_letters_min:
             wrong.append("missing: a dead letter")
-        if self.scene.incidents_min == 0:
+        if self.scenario.incidents_min == 0:
             wrong += [f"unexpected incident: {i.summary}" for i in incidents if i.state is IncidentState.OPEN]
         return wrong
 

@@ -42,11 +42,11 @@ class RunSetup:
         return ManagedProcesses({**self.environment, **LONGER_TIMEOUTS, **variables}, self.folder)
 
 
-def run_scenario(scene: DemoScenario, servers: Servers, timeline: Timeline) -> ScenarioResult:
+def run_scenario(scenario: DemoScenario, servers: Servers, timeline: Timeline) -> ScenarioResult:
     """Run one scenario on these servers, under a unique topic prefix. Leaves no processes or files behind."""
     with own_topics(servers, timeline, LANES) as run, demo_services() as outside:
         parts = run.make_processes(outside.environment)
-        return ScenarioRun(scene, run.settings, outside, parts, timeline, run.id).run()
+        return ScenarioRun(scenario, run.settings, outside, parts, timeline, run.id).run()
 
 
 @contextlib.contextmanager
@@ -100,7 +100,7 @@ def _clear_up(settings: KafkaSettings, timeline: Timeline) -> None:
     timeline.say("demo", warning or f"deleted the topics and groups of this run, {settings.topic_prefix}.*")
 
 
-def run_attached_scenario(scene: DemoScenario, settings: KafkaSettings, timeline: Timeline) -> ScenarioResult:
+def run_attached_scenario(scenario: DemoScenario, settings: KafkaSettings, timeline: Timeline) -> ScenarioResult:
     """Run one scenario against running processors, compensators and services. Only the agents are started here.
 
     A compensator that the scenario would kill is only reported. Raises ServerUnavailable if a lane or a service URL is
@@ -117,7 +117,7 @@ def run_attached_scenario(scene: DemoScenario, settings: KafkaSettings, timeline
         ours = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
         given = {**LONGER_TIMEOUTS, **ours, "AMENDS_KAFKA__BOOTSTRAP_SERVERS": settings.bootstrap_servers}
         parts = ManagedProcesses({**given, **outside.environment}, folder)
-        return ScenarioRun(scene, settings, outside, parts, timeline, _run_id(), attached=True).run()
+        return ScenarioRun(scenario, settings, outside, parts, timeline, _run_id(), attached=True).run()
     finally:
         remove_folder(folder)
 

@@ -6,10 +6,10 @@ import dataclasses
 
 import pytest
 from tests.support.compensator_harness import CompensatorHarness, entry, resend, run_of
-from tests.support.flow_driver import TERMS, FlowDriver, call
+from tests.support.flow_driver import CONFIG, FlowDriver, call
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.compensators.core.effects import CallForward, CallUndo, IsStillThere, LedgerEvent, Succeeded, Uncertain
+from amends.compensators.core.effects import CallForward, CallUndo, IsStillThere, LedgerEntry, Succeeded, Uncertain
 from amends.compensators.core.execute_command import decide
 from amends.compensators.core.handler_results import undo_answer
 from amends.compensators.core.ownership import Owned, Released, check_undo_ownership
@@ -112,7 +112,7 @@ def test_an_accepted_call_is_unknown_and_its_agent_gets_the_response(source: str
     body = Returned(answer) if source == "declared" else Returned(answer, accepted="job 7 of the remote")
     world = FlowDriver(body=body)
     made = call(accepted_when=PENDING if source == "declared" else "")
-    result = world.drive(call_flow(made, TERMS))
+    result = world.drive(call_flow(made, CONFIG))
     assert isinstance(result, Returned)
     assert result.value == answer
     outcome = world.steps()[-1]
@@ -125,7 +125,7 @@ def test_an_accepted_call_is_unknown_and_its_agent_gets_the_response(source: str
 
 def test_a_call_that_was_done_at_once_is_a_success() -> None:
     world = FlowDriver(body=Returned({"id": "ch_1", "status": "done"}))
-    world.drive(call_flow(call(accepted_when=PENDING), TERMS))
+    world.drive(call_flow(call(accepted_when=PENDING), CONFIG))
     assert world.steps()[-1].status is StepStatus.SUCCEEDED
 
 
@@ -390,8 +390,8 @@ def test_an_undo_is_released_if_an_earlier_attempt_was_accepted_meanwhile() -> N
     for polls, kind in ((False, Released), (True, Owned)):
         given = dataclasses.replace(entry("s1", verify="t", verify_first=True, polls=polls), attempt=1)
         command = run_of(given)
-        facts = [LedgerEvent(command.as_of + 1, meanwhile)]
-        assert isinstance(check_undo_ownership(command, given, "me", command.as_of + 2, facts), kind)
+        events = [LedgerEntry(command.as_of + 1, meanwhile)]
+        assert isinstance(check_undo_ownership(command, given, "me", command.as_of + 2, events), kind)
 
 
 def test_an_acceptance_that_arrives_after_its_failure_callback_is_ignored() -> None:

@@ -185,7 +185,7 @@ def test_a_comparison_that_takes_half_the_lease_releases_the_attempt() -> None:
     assert (harness.called(), outcome.status) == ([], UndoStatus.RELEASED)
 
 
-# --- what the fold grants -------------------------------------------------------------------------------------------
+# --- what the processor grants --------------------------------------------------------------------------------------
 
 
 def _compares(undo: Idempotency = Idempotency.NATURAL, call: Idempotency = Idempotency.NEITHER) -> Contract:

@@ -21,7 +21,7 @@ from amends.compensators.core.effects import (
     Inconclusive,
     IsStillThere,
     IsUndone,
-    LedgerEvent,
+    LedgerEntry,
     MatchesAfterImage,
     MatchesBeforeImage,
     NotBegun,
@@ -46,8 +46,8 @@ from amends.compensators.core.idempotency_registry import Busy, ClaimRequest, Cl
 from amends.schemas.commands import UndoCommand
 from amends.schemas.facts import (
     Decision,
-    Fact,
     Failure,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -77,7 +77,7 @@ SETTLED = {
     UndoStatus.DEFERRED: State.FAILED,
 }
 
-BEFORE: dict[str, list[Fact | None]] = {
+BEFORE: dict[str, list[LedgerEvent | None]] = {
     "owned": [],
     "lost": [UndoEvent("w", "s1", 0, 1, UndoStatus.STARTED, "other")],
     "closed": [UndoEvent("w", "s1", 0, 1, UndoStatus.UNDONE, "other")],
@@ -87,9 +87,9 @@ BEFORE: dict[str, list[Fact | None]] = {
 
 
 def last_undo(harness: CompensatorHarness) -> UndoEvent:
-    fact = harness.written()[-1]
-    assert isinstance(fact, UndoEvent)
-    return fact
+    event = harness.written()[-1]
+    assert isinstance(event, UndoEvent)
+    return event
 
 
 def test_an_undo_is_claimed_started_checked_timed_run_recorded_and_settled_in_this_order() -> None:
@@ -97,7 +97,7 @@ def test_an_undo_is_claimed_started_checked_timed_run_recorded_and_settled_in_th
     report = harness.play(decide(run_of(entry()), "me", "c1"))
     kinds = [type(effect) for effect in harness.effects]
     assert kinds == [Claim, ReadClock, Write, ReadBack, ReadClock, CallUndo, Send, AwaitSent, Settle]
-    assert harness.undo_facts() == ["s1 STARTED", "s1 UNDONE"]
+    assert harness.undo_summaries() == ["s1 STARTED", "s1 UNDONE"]
     assert harness.effects[3] == ReadBack(AS_OF + 1, AS_OF + 1)
     assert report is not None
     assert report.ends == (("tool.s1", "UNDONE"),)
@@ -108,12 +108,12 @@ def test_an_undo_is_claimed_started_checked_timed_run_recorded_and_settled_in_th
 def test_each_handler_result_maps_to_one_attempt_outcome(answer: CallAnswer, status: UndoStatus) -> None:
     harness = CompensatorHarness(calls=lambda step: answer)
     harness.play(decide(run_of(entry()), "me", "c1"))
-    fact = last_undo(harness)
-    assert fact.status is status
+    event = last_undo(harness)
+    assert event.status is status
     if isinstance(answer, Refused):
-        assert (fact.retryable, fact.error) == (answer.retryable, ERROR)
+        assert (event.retryable, event.error) == (answer.retryable, ERROR)
     if isinstance(answer, NotDeployed):
-        assert fact.retryable, "a deployment under way may bring the handler: the budget decides"
+        assert event.retryable, "a deployment under way may bring the handler: the budget decides"
     settle = harness.effects[-1]
     assert isinstance(settle, Settle)
     assert settle.state is SETTLED[status]
@@ -147,13 +147,13 @@ def _check_when_the_handler_runs(
     runs = asks and young and (verify_first is None or isinstance(verify_first, IsStillThere))
     assert bool(harness.called()) == runs
     if not goes:
-        assert harness.undo_facts() == []
+        assert harness.undo_summaries() == []
     elif before in ("lost", "closed", "unreadable"):
-        assert harness.undo_facts() == ["s1 STARTED"], "whoever lost writes nothing more"
+        assert harness.undo_summaries() == ["s1 STARTED"], "whoever lost writes nothing more"
     elif before == "released" or not asks:
-        assert harness.undo_facts() == ["s1 STARTED", "s1 RELEASED"]
+        assert harness.undo_summaries() == ["s1 STARTED", "s1 RELEASED"]
     else:
-        assert sum(fact != "s1 STARTED" for fact in harness.undo_facts()) == 1, "an owned attempt has one end"
+        assert sum(event != "s1 STARTED" for event in harness.undo_summaries()) == 1, "an owned attempt has one end"
     for call in (effect for effect in harness.effects if isinstance(effect, CallUndo)):
         assert 0 < call.begin_within_ms <= LEASE_MS // 2
         assert call.end_within_ms - call.begin_within_ms == LEASE_MS // 2
@@ -179,7 +179,7 @@ def test_stale_registry_entries_from_another_ledger_never_skip_an_undo() -> None
         _prepare(harness, registry)
         harness.play(decide(run_of(entry()), "me", "c1"))
         assert harness.called() == ["s1"]
-        assert harness.undo_facts() == ["s1 STARTED", "s1 UNDONE"]
+        assert harness.undo_summaries() == ["s1 STARTED", "s1 UNDONE"]
 
 
 def test_an_undo_that_the_ledger_also_shows_as_done_is_not_repeated() -> None:
@@ -207,8 +207,8 @@ def test_verify_after_the_handler_decides_and_still_there_is_given_time(
 ) -> None:
     harness = CompensatorHarness(verifies=list(answers))
     harness.play(decide(run_of(entry(verify="v")), "me", "c1"))
-    fact = last_undo(harness)
-    assert (fact.status, fact.verified) == (status, status is UndoStatus.UNDONE)
+    event = last_undo(harness)
+    assert (event.status, event.verified) == (status, status is UndoStatus.UNDONE)
     waits = [effect for effect in harness.effects if isinstance(effect, Wait | Renew)]
     assert bool(waits) == isinstance(answers[0], IsStillThere)
     assert harness.called() == ["s1"]
@@ -258,33 +258,33 @@ def test_without_an_acknowledged_started_nothing_is_done(certain: bool) -> None:
 def test_an_outcome_is_written_until_it_is_acknowledged() -> None:
     harness = CompensatorHarness(unwritten={2: Unwritten(False), 3: Unwritten(True)})
     harness.play(decide(run_of(entry()), "me", "c1"))
-    assert harness.undo_facts() == ["s1 STARTED", "s1 UNDONE"]
+    assert harness.undo_summaries() == ["s1 STARTED", "s1 UNDONE"]
     assert isinstance(harness.effects[-1], Settle)
 
 
 @pytest.mark.parametrize("at_once", [False, True])
 def test_an_attempt_whose_ownership_cannot_be_checked_is_neither_run_nor_released(at_once: bool) -> None:
-    harness = CompensatorHarness(reads_back=lambda facts: Unreadable("gone"))
+    harness = CompensatorHarness(reads_back=lambda events: Unreadable("gone"))
     harness.play(decide(run_of(entry("s1"), entry("s2"), at_once=at_once), "me", "c1"))
     assert harness.called() == []
-    assert set(harness.undo_facts()) <= {"s1 STARTED", "s2 STARTED"}
+    assert set(harness.undo_summaries()) <= {"s1 STARTED", "s2 STARTED"}
 
 
-def another_ledger(facts: tuple[LedgerEvent, ...]) -> tuple[LedgerEvent, ...]:
+def another_ledger(events: tuple[LedgerEntry, ...]) -> tuple[LedgerEntry, ...]:
     """What stood at these offsets before the ledger was made anew: the same workflow, of another delivery."""
-    own = facts[-1]
-    match own.fact:
+    own = events[-1]
+    match own.event:
         case UndoEvent():
-            return (*facts[:-1], LedgerEvent(own.offset, replace(own.fact, owner="somebody")))
+            return (*events[:-1], LedgerEntry(own.offset, replace(own.event, owner="somebody")))
         case StepEvent():
-            return (*facts[:-1], LedgerEvent(own.offset, replace(own.fact, attempt="somebody")))
+            return (*events[:-1], LedgerEntry(own.offset, replace(own.event, attempt="somebody")))
         case _:
             raise AssertionError(own)
 
 
 @pytest.mark.parametrize("command", [run_of(entry()), resend()], ids=["undo", "resend"])
 @pytest.mark.parametrize(
-    "shown", [lambda facts: (), lambda facts: facts[:-1], another_ledger], ids=["nothing", "less", "another ledger"]
+    "shown", [lambda events: (), lambda events: events[:-1], another_ledger], ids=["nothing", "less", "another ledger"]
 )
 def test_nothing_is_called_unless_the_ownership_check_ends_with_its_own_started_event(command: Any, shown: Any) -> None:
     before = UndoEvent("w", "s7", 0, 1, UndoStatus.STARTED, "other")
@@ -319,7 +319,11 @@ def _waits_between_handlers(run: UndoCommand) -> list[int]:
     harness = CompensatorHarness(compares=[MatchesAfterImage(), MatchesBeforeImage()])
     harness.play(decide(run, "me", "c1"))
     assert harness.called() == ["s1", "s2", "s3"]
-    assert [fact for fact in harness.undo_facts() if fact.endswith("UNDONE")] == ["s1 UNDONE", "s2 UNDONE", "s3 UNDONE"]
+    assert [event for event in harness.undo_summaries() if event.endswith("UNDONE")] == [
+        "s1 UNDONE",
+        "s2 UNDONE",
+        "s3 UNDONE",
+    ]
     assert sum(isinstance(effect, Settle) for effect in harness.effects) == 3
     kinds = [type(effect) for effect in harness.effects if isinstance(effect, CallUndo | AwaitSent)]
     return [kinds[:index].count(CallUndo) for index, kind in enumerate(kinds) if kind is AwaitSent]
@@ -343,7 +347,7 @@ def test_of_outcomes_sent_together_those_that_are_not_acknowledged_are_written_a
     harness = CompensatorHarness(unwritten={5: Unwritten(False), 7: Unwritten(True)})
     harness.play(decide(run_of(*FIRST_ATTEMPTS, at_once=True), "me", "c1"))
     assert harness.called() == ["s1", "s2", "s3"]
-    assert harness.undo_facts()[3:] == ["s1 UNDONE", "s3 UNDONE", "s2 UNDONE"]
+    assert harness.undo_summaries()[3:] == ["s1 UNDONE", "s3 UNDONE", "s2 UNDONE"]
     assert sum(isinstance(effect, Settle) for effect in harness.effects) == 3
 
 
@@ -352,7 +356,7 @@ def test_the_first_undo_that_does_not_close_ends_the_batch(answer: CallAnswer) -
     harness = CompensatorHarness(calls=lambda step: answer if step == "s2" else Succeeded())
     harness.play(decide(run_of(*RUN), "me", "c1"))
     assert harness.called() == ["s1", "s2"]
-    assert not any(fact.startswith("s3") for fact in harness.undo_facts())
+    assert not any(event.startswith("s3") for event in harness.undo_summaries())
 
 
 @pytest.mark.parametrize("answer", [answer for answer, _ in _ANSWERS[2:]])
@@ -360,22 +364,22 @@ def test_a_batch_started_at_once_releases_the_owned_members_that_it_did_not_reac
     harness = CompensatorHarness(calls=lambda step: answer if step == "s1" else Succeeded())
     harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
     assert harness.called() == ["s1"]
-    assert harness.undo_facts()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
+    assert harness.undo_summaries()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
     settled = [effect.state for effect in harness.effects if isinstance(effect, Settle)]
     assert settled[-2:] == [State.FAILED, State.FAILED]
 
 
 @pytest.mark.parametrize(("at_once", "closed"), list(product((False, True), repeat=2)))
 def test_a_batch_continues_past_a_lost_member_only_if_that_is_closed(at_once: bool, closed: bool) -> None:
-    events: list[Fact | None] = [UndoEvent("w", "s1", 0, 1, UndoStatus.STARTED, "other")]
+    events: list[LedgerEvent | None] = [UndoEvent("w", "s1", 0, 1, UndoStatus.STARTED, "other")]
     if closed:
         events.append(UndoEvent("w", "s1", 0, 1, UndoStatus.UNDONE, "other"))
     harness = CompensatorHarness(before=events)
     harness.play(decide(run_of(*RUN, at_once=at_once), "me", "c1"))
     assert harness.called() == (["s2", "s3"] if closed else [])
-    assert "s1 RELEASED" not in harness.undo_facts(), "it is somebody else's"
+    assert "s1 RELEASED" not in harness.undo_summaries(), "it is somebody else's"
     if at_once and not closed:
-        assert harness.undo_facts()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
+        assert harness.undo_summaries()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
 
 
 @pytest.mark.parametrize("at_once", [False, True])
@@ -400,14 +404,14 @@ def test_a_slow_member_of_a_batch_started_at_once_makes_the_others_release_their
     harness = CompensatorHarness(call_takes_ms=LEASE_MS // 2)
     harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
     assert harness.called() == ["s1"]
-    assert harness.undo_facts()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
+    assert harness.undo_summaries()[-2:] == ["s2 RELEASED", "s3 RELEASED"]
 
 
 def test_an_unwritten_member_ends_the_batch_and_later_started_members_are_released() -> None:
     harness = CompensatorHarness(unwritten={2: Unwritten(False)})
     harness.play(decide(run_of(*RUN, at_once=True), "me", "c1"))
     assert harness.called() == ["s1"]
-    assert harness.undo_facts() == ["s1 STARTED", "s3 STARTED", "s1 UNDONE", "s3 RELEASED"]
+    assert harness.undo_summaries() == ["s1 STARTED", "s3 STARTED", "s1 UNDONE", "s3 RELEASED"]
 
 
 # --- cut off anywhere, delivered again ------------------------------------------------------------------------------
@@ -457,10 +461,10 @@ def test_a_probe_takes_no_claim_and_names_the_attempts_that_it_covers(decision: 
     harness = CompensatorHarness(probes=ProbeAnswer(decision, output_payload=b"x"), unwritten={1: Unwritten(False)})
     harness.play(decide(probe(), "me", "c1"))
     assert [type(effect) for effect in harness.effects] == [AskProbe, Write, Wait, Write]
-    (fact,) = harness.written()
-    assert isinstance(fact, Resolution)
-    assert (fact.decision, fact.attempts, fact.probe_number) == (decision, ("a1", "a2"), 3)
-    assert (fact.writer, fact.by, fact.step_id, fact.output_payload) == (Party.COMPENSATOR, "c1", "s1", b"x")
+    (event,) = harness.written()
+    assert isinstance(event, Resolution)
+    assert (event.decision, event.attempts, event.probe_number) == (decision, ("a1", "a2"), 3)
+    assert (event.writer, event.by, event.step_id, event.output_payload) == (Party.COMPENSATOR, "c1", "s1", b"x")
 
 
 @pytest.mark.parametrize(
@@ -477,14 +481,14 @@ def test_a_probe_takes_no_claim_and_names_the_attempts_that_it_covers(decision: 
 def test_a_resend_is_a_separate_attempt_with_one_outcome(answer: CallAnswer, status: StepStatus) -> None:
     harness = CompensatorHarness(calls=lambda step: answer)
     harness.play(decide(resend(), "me", "c1"))
-    assert harness.step_facts() == ["me STARTED", f"me {status.value}"]
+    assert harness.step_summaries() == ["me STARTED", f"me {status.value}"]
     kinds = [type(effect) for effect in harness.effects]
     assert kinds == [ReadClock, Write, ReadBack, ReadClock, CallForward, Write]
-    fact = harness.written()[-1]
-    assert isinstance(fact, StepEvent)
-    assert fact.writer is Party.COMPENSATOR
+    event = harness.written()[-1]
+    assert isinstance(event, StepEvent)
+    assert event.writer is Party.COMPENSATOR
     if isinstance(answer, Succeeded):
-        assert (fact.output_payload, fact.undo_arguments) == (b"out", b"{}")
+        assert (event.output_payload, event.undo_arguments) == (b"out", b"{}")
 
 
 def test_a_resend_that_is_outdated_late_or_unchecked_is_not_executed() -> None:
@@ -492,18 +496,18 @@ def test_a_resend_that_is_outdated_late_or_unchecked_is_not_executed() -> None:
     for harness in (
         CompensatorHarness(before=[moved]),
         CompensatorHarness(ms_per_clock=LEASE_MS // 2),
-        CompensatorHarness(reads_back=lambda facts: Unreadable("gone")),
+        CompensatorHarness(reads_back=lambda events: Unreadable("gone")),
     ):
         harness.play(decide(resend(), "me", "c1"))
         assert not any(isinstance(effect, CallForward) for effect in harness.effects)
-        assert harness.step_facts() == ["me STARTED", "me NOT_EXECUTED"]
+        assert harness.step_summaries() == ["me STARTED", "me NOT_EXECUTED"]
 
 
-@pytest.mark.parametrize(("certain", "facts"), [(True, []), (False, ["me NOT_EXECUTED"])])
-def test_a_resend_whose_started_event_is_unacknowledged_is_not_sent(certain: bool, facts: list[str]) -> None:
+@pytest.mark.parametrize(("certain", "events"), [(True, []), (False, ["me NOT_EXECUTED"])])
+def test_a_resend_whose_started_event_is_unacknowledged_is_not_sent(certain: bool, events: list[str]) -> None:
     harness = CompensatorHarness(unwritten={1: Unwritten(certain)})
     harness.play(decide(resend(), "me", "c1"))
-    assert harness.step_facts() == facts
+    assert harness.step_summaries() == events
 
 
 def test_an_outcome_that_the_ledger_rejects_is_written_without_the_result() -> None:
@@ -528,8 +532,8 @@ def test_every_event_names_workflow_run_key_version_attempt_and_owner() -> None:
     harness = CompensatorHarness()
     command = replace(run_of(entry(attempt=3, generation=2)), traceparent="00-1-2-01")
     harness.play(decide(command, "me", "c1"))
-    for fact in harness.written():
-        assert isinstance(fact, UndoEvent)
-        assert (fact.generation, fact.attempt, fact.owner, fact.workflow_offset) == (2, 3, "me", 7)
-        assert fact.traceparent == "00-1-2-01"
-        assert (fact.lease_ms is not None) == (fact.status is UndoStatus.STARTED)
+    for event in harness.written():
+        assert isinstance(event, UndoEvent)
+        assert (event.generation, event.attempt, event.owner, event.workflow_offset) == (2, 3, "me", 7)
+        assert event.traceparent == "00-1-2-01"
+        assert (event.lease_ms is not None) == (event.status is UndoStatus.STARTED)

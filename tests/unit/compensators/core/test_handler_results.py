@@ -56,8 +56,8 @@ def test_evidence_of_any_kind_and_length_can_be_written(words: Any) -> None:
     for answer in answers:
         text = _words_in(answer)
         assert len(text) < 2_000
-        fact = Resolution("w", probe_answer(None).decision, Party.COMPENSATOR, "c", evidence=text)
-        assert decode(encode(fact)) == fact
+        event = Resolution("w", probe_answer(None).decision, Party.COMPENSATOR, "c", evidence=text)
+        assert decode(encode(event)) == event
 
 
 def test_ids_of_any_kind_and_number_are_bounded() -> None:

@@ -8,7 +8,7 @@ from itertools import permutations, product
 import pytest
 from tests.support.compensator_harness import AS_OF, WORKFLOW_OFFSET, entry, resend, run_of
 
-from amends.compensators.core.effects import LedgerEvent
+from amends.compensators.core.effects import LedgerEntry
 from amends.compensators.core.ownership import Lost, Owned, Released, check_undo_ownership, find_resend_obstacle
 from amends.compensators.core.undo_attempt import ClaimedAttempt
 from amends.schemas.attributes.children import VERDICT
@@ -16,7 +16,7 @@ from amends.schemas.attributes.undo_requests import UNDO_REQUEST
 from amends.schemas.commands import UndoCommand
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -58,12 +58,14 @@ def heartbeat(attributes: dict[str, str]) -> WorkflowEvent:
     return replace(trigger(WorkflowStatus.HEARTBEAT, epoch=0, writer=Party.PARENT), attributes=attributes)
 
 
-def ruling(decision: Decision, *, step: str | None = "s1", writer: Party = Party.PERSON) -> Resolution:
+def resolution(decision: Decision, *, step: str | None = "s1", writer: Party = Party.PERSON) -> Resolution:
     return Resolution("w", decision, writer, "ada", step_id=step)
 
 
 def probed(decision: Decision, *, number: int = 1, step: str = "s2", instance: int = WORKFLOW_OFFSET) -> Resolution:
-    return replace(ruling(decision, step=step, writer=Party.COMPENSATOR), probe_number=number, workflow_offset=instance)
+    return replace(
+        resolution(decision, step=step, writer=Party.COMPENSATOR), probe_number=number, workflow_offset=instance
+    )
 
 
 def undo_timeout(attempt: int, generation: int = 1) -> Timeout:
@@ -75,11 +77,11 @@ def undo_timeout(attempt: int, generation: int = 1) -> Timeout:
 ENDS = [status for status in UndoStatus if status is not UndoStatus.STARTED]
 CLOSING = [UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO]
 
-CLOSES: list[Fact | None] = [
+CLOSES: list[LedgerEvent | None] = [
     *(undo_event(status, attempt=attempt) for status in CLOSING for attempt in (2, 3)),
     undo_event(UndoStatus.UNDONE, attempt=1),
 ]
-TAKES: list[Fact | None] = [
+TAKES: list[LedgerEvent | None] = [
     None,
     undo_event(UndoStatus.STARTED),
     undo_event(UndoStatus.STARTED, attempt=3),
@@ -89,7 +91,7 @@ TAKES: list[Fact | None] = [
     undo_timeout(0, generation=2),
 ]
 ASKED = WorkflowStatus.ROLLBACK_REQUESTED
-TRIGGERS: list[Fact] = [
+TRIGGERS: list[LedgerEvent] = [
     trigger(WorkflowStatus.FAILED),
     trigger(ASKED),
     trigger(ASKED, savepoint="s"),
@@ -100,22 +102,22 @@ TRIGGERS: list[Fact] = [
     StepEvent("w", "s9", "a9", 1, StepStatus.FAILED, "tool.s9", workflow_offset=WORKFLOW_OFFSET),
     *(Timeout("w", kind, 1, 1, 1) for kind in (TimeoutKind.HEARTBEAT, TimeoutKind.DEADLINE)),
 ]
-RELEASES: list[Fact | None] = [
+RELEASES: list[LedgerEvent | None] = [
     *TRIGGERS,
     step_event(StepStatus.STARTED),
     step_event(StepStatus.STARTED, instance=-1),
     step_event(StepStatus.STARTED, step="s1"),
     announced(),
     announced(instance=-1),
-    *(ruling(decision) for decision in Decision),
+    *(resolution(decision) for decision in Decision),
     probed(Decision.PRESENT),
-    ruling(Decision.REPLAY_PLAN, step=None),
-    *(ruling(decision, step="s2") for decision in (Decision.RETRY, Decision.EDIT_ARGS, Decision.MARK_UNDONE)),
+    resolution(Decision.REPLAY_PLAN, step=None),
+    *(resolution(decision, step="s2") for decision in (Decision.RETRY, Decision.EDIT_ARGS, Decision.MARK_UNDONE)),
     undo_event(UndoStatus.UNDONE, attempt=5, generation=0),
     undo_event(UndoStatus.FAILED, attempt=1),
     Timeout("w", TimeoutKind.WINDOW, 0, 1, 1, step_id="s1"),
 ]
-HARMLESS: list[Fact | None] = [
+HARMLESS: list[LedgerEvent | None] = [
     undo_event(UndoStatus.STARTED, attempt=1),
     *(undo_event(status, attempt=1) for status in ENDS if status not in (UndoStatus.UNDONE, UndoStatus.FAILED)),
     undo_event(UndoStatus.FAILED, attempt=5, generation=0),
@@ -124,8 +126,8 @@ HARMLESS: list[Fact | None] = [
     step_event(StepStatus.STARTED, instance=WORKFLOW_OFFSET + 1),
     announced(detached=True),
     announced(instance=WORKFLOW_OFFSET + 1),
-    ruling(Decision.ACCEPT_LOSS, step="s2"),
-    ruling(Decision.ABSENT, writer=Party.COMPENSATOR),
+    resolution(Decision.ACCEPT_LOSS, step="s2"),
+    resolution(Decision.ABSENT, writer=Party.COMPENSATOR),
     probed(Decision.ABSENT),
     probed(Decision.PRESENT, number=0),
     probed(Decision.PRESENT, step="s1"),
@@ -145,9 +147,9 @@ KINDS = {"closed": CLOSES, "lost": TAKES, "released": RELEASES, "owned": HARMLES
 RANK = ["closed", "lost", "released", "owned"]
 
 
-def kind_of(facts: tuple[Fact | None, ...], *, own_offset: int | None = None) -> str:
-    entries = [LedgerEvent(AS_OF + 1 + i, fact) for i, fact in enumerate(facts)]
-    at = AS_OF + 1 + len(facts) if own_offset is None else own_offset
+def kind_of(events: tuple[LedgerEvent | None, ...], *, own_offset: int | None = None) -> str:
+    entries = [LedgerEntry(AS_OF + 1 + i, event) for i, event in enumerate(events)]
+    at = AS_OF + 1 + len(events) if own_offset is None else own_offset
     match check_undo_ownership(COMMAND, OWN, "me", at, entries):
         case Lost(closed=closed):
             return "closed" if closed else "lost"
@@ -157,29 +159,29 @@ def kind_of(facts: tuple[Fact | None, ...], *, own_offset: int | None = None) ->
             return "owned"
 
 
-@pytest.mark.parametrize(("kind", "fact"), [(kind, fact) for kind, facts in KINDS.items() for fact in facts])
-def test_each_event_before_the_own_started_event_has_one_verdict(kind: str, fact: Fact | None) -> None:
-    assert kind_of((fact,)) == kind
+@pytest.mark.parametrize(("kind", "event"), [(kind, event) for kind, events in KINDS.items() for event in events])
+def test_each_event_before_the_own_started_event_has_one_verdict(kind: str, event: LedgerEvent | None) -> None:
+    assert kind_of((event,)) == kind
 
 
 def test_the_most_cautious_verdict_of_several_events_wins_in_every_order() -> None:
-    every = [(kind, fact) for kind, facts in KINDS.items() for fact in facts]
+    every = [(kind, event) for kind, events in KINDS.items() for event in events]
     for pair in product(every, repeat=2):
         careful = min((kind for kind, _ in pair), key=RANK.index)
         for order in permutations(pair):
-            assert kind_of(tuple(fact for _, fact in order)) == careful, pair
+            assert kind_of(tuple(event for _, event in order)) == careful, pair
 
 
 def test_events_after_the_own_started_event_or_at_as_of_are_ignored() -> None:
-    for fact in (*CLOSES, *TAKES, *RELEASES):
-        assert kind_of((fact,), own_offset=AS_OF + 1) == "owned"
-        entries = [LedgerEvent(AS_OF, fact)]
+    for event in (*CLOSES, *TAKES, *RELEASES):
+        assert kind_of((event,), own_offset=AS_OF + 1) == "owned"
+        entries = [LedgerEntry(AS_OF, event)]
         assert isinstance(check_undo_ownership(COMMAND, OWN, "me", AS_OF + 5, entries), Owned)
 
 
-@pytest.mark.parametrize("fact", TRIGGERS)
-def test_a_repeated_trigger_does_not_release_an_undo_in_a_full_rollback(fact: Fact) -> None:
-    entries = [LedgerEvent(AS_OF + 1, fact)]
+@pytest.mark.parametrize("event", TRIGGERS)
+def test_a_repeated_trigger_does_not_release_an_undo_in_a_full_rollback(event: LedgerEvent) -> None:
+    entries = [LedgerEntry(AS_OF + 1, event)]
     assert isinstance(check_undo_ownership(replace(COMMAND, whole=True), OWN, "me", AS_OF + 2, entries), Owned)
 
 
@@ -189,7 +191,7 @@ def test_a_duplicate_of_the_own_started_event_is_not_a_rival() -> None:
 
 
 @pytest.mark.parametrize(
-    ("fact", "void"),
+    ("event", "void"),
     [
         (None, True),
         (StepEvent("w", "s1", "a2", 0, StepStatus.STARTED, "t"), True),
@@ -200,17 +202,17 @@ def test_a_duplicate_of_the_own_started_event_is_not_a_rival() -> None:
         (StepEvent("w", "s2", "a2", 0, StepStatus.STARTED, "t"), False),
         (undo_event(UndoStatus.STARTED), True),
         (undo_event(UndoStatus.STARTED, step="s2"), False),
-        (ruling(Decision.PRESENT, writer=Party.COMPENSATOR), True),
-        (ruling(Decision.UNKNOWN, writer=Party.COMPENSATOR), False),
-        (ruling(Decision.ACCEPT_LOSS), True),
-        (ruling(Decision.ACCEPT_LOSS, step="s2"), False),
-        (Timeout("w", TimeoutKind.LADDER, 0, 1, 1, step_id="s1"), True),
-        (Timeout("w", TimeoutKind.LADDER, 0, 1, 1, step_id="s2"), False),
+        (resolution(Decision.PRESENT, writer=Party.COMPENSATOR), True),
+        (resolution(Decision.UNKNOWN, writer=Party.COMPENSATOR), False),
+        (resolution(Decision.ACCEPT_LOSS), True),
+        (resolution(Decision.ACCEPT_LOSS, step="s2"), False),
+        (Timeout("w", TimeoutKind.RECONCILIATION, 0, 1, 1, step_id="s1"), True),
+        (Timeout("w", TimeoutKind.RECONCILIATION, 0, 1, 1, step_id="s2"), False),
         (Timeout("w", TimeoutKind.STEP, 0, 1, 1, step_id="s1", attempt="a1"), False),
     ],
 )
-def test_a_resend_is_void_once_the_step_moved_on(fact: Fact | None, void: bool) -> None:
-    entries = [LedgerEvent(AS_OF + 1, fact)]
+def test_a_resend_is_void_once_the_step_moved_on(event: LedgerEvent | None, void: bool) -> None:
+    entries = [LedgerEntry(AS_OF + 1, event)]
     assert (find_resend_obstacle(resend(), "mine", AS_OF + 2, entries) is not None) == void
     assert find_resend_obstacle(resend(), "mine", AS_OF + 1, entries) is None
 
@@ -227,19 +229,19 @@ def test_of_an_undo_and_one_that_may_cover_it_only_the_first_runs_unless_they_sh
 
     def verdict_type_after(name: str, owner: str) -> type:
         started = ClaimedAttempt(COMMAND, entries[name], owner, 1).event(UndoStatus.STARTED)
-        return type(check_undo_ownership(COMMAND, entries[second], "me", AS_OF + 2, [LedgerEvent(AS_OF + 1, started)]))
+        return type(check_undo_ownership(COMMAND, entries[second], "me", AS_OF + 2, [LedgerEntry(AS_OF + 1, started)]))
 
     assert verdict_type_after(first, "other") is Released
     assert verdict_type_after(first, "me") is verdict_type_after("else", "other") is Owned
 
 
 @pytest.mark.parametrize("end", [undo_timeout(2), undo_event(UndoStatus.UNKNOWN)])
-def test_a_batch_that_the_processor_considers_stopped_does_not_continue_after_a_late_undone(end: Fact) -> None:
+def test_a_batch_that_the_processor_considers_stopped_does_not_continue_after_a_late_undone(end: LedgerEvent) -> None:
     """Seen by the simulation (seed 113201990): its place had been given to another workflow."""
     following = entry("s2")
 
-    def verdict_type(command: UndoCommand, *facts: Fact) -> type:
-        entries = [LedgerEvent(AS_OF + 1 + at, fact) for at, fact in enumerate(facts)]
+    def verdict_type(command: UndoCommand, *events: LedgerEvent) -> type:
+        entries = [LedgerEntry(AS_OF + 1 + at, event) for at, event in enumerate(events)]
         return type(check_undo_ownership(command, following, "me", AS_OF + 9, entries))
 
     started, undone = undo_event(UndoStatus.STARTED), undo_event(UndoStatus.UNDONE)
@@ -252,6 +254,6 @@ def test_a_batch_that_the_processor_considers_stopped_does_not_continue_after_a_
 
 def test_an_undo_that_a_pause_withdraws_names_the_pause() -> None:
     withdrawal = Timeout("w", TimeoutKind.WINDOW, 0, 1, 1, step_id="s1", attributes={"withdrawn": "tool t"})
-    found = check_undo_ownership(COMMAND, OWN, "me", AS_OF + 2, [LedgerEvent(AS_OF + 1, withdrawal)])
+    found = check_undo_ownership(COMMAND, OWN, "me", AS_OF + 2, [LedgerEntry(AS_OF + 1, withdrawal)])
     assert isinstance(found, Released)
     assert "paused" in repr(found)

@@ -107,10 +107,10 @@ def undo_of(
 
 def entry_of(tool: str, how: str, **more: Any) -> UndoEntry:
     arguments = encode_payload({"how": how})
-    terms: dict[str, Any] = {"handler": tool, "arguments": arguments, "started_offset": 3, "outcome_offset": 4}
+    options: dict[str, Any] = {"handler": tool, "arguments": arguments, "started_offset": 3, "outcome_offset": 4}
     return UndoEntry(
         step_id="s1", tool_name=tool, generation=0, attempt=1, key="undo-key", lease_ms=LEASE_MS, settle_ms=1,
-        idempotency=Idempotency.KEY, **(terms | more),
+        idempotency=Idempotency.KEY, **(options | more),
     )  # fmt: skip
 
 

@@ -65,7 +65,7 @@ def remote(pipeline: MemoryPipeline) -> Iterator[Remote]:
         yield remote
 
 
-def overlay(**description: object) -> None:
+def override(**description: object) -> None:
     default_runtime().sources = ContractSources({"tools": {"shop.order": {"effect": "compensable", **description}}})
 
 
@@ -79,7 +79,7 @@ def fail(pipeline: MemoryPipeline, id: object = 7, *, answered: bool = True, con
 
 
 def ends(pipeline: MemoryPipeline) -> list[UndoEvent]:
-    return [fact for fact in pipeline.all_facts() if isinstance(fact, UndoEvent) and fact.status != "STARTED"]
+    return [event for event in pipeline.all_events() if isinstance(event, UndoEvent) and event.status != "STARTED"]
 
 
 def test_an_unclassified_tool_is_undone_and_verified_as_the_override_file_says(
@@ -90,7 +90,7 @@ def test_an_unclassified_tool_is_undone_and_verified_as_the_override_file_says(
         return {"id": 7}
 
     body = {"id": "{output.id}", "note": "{{no}} {input.item}", "for_good": True}
-    overlay(undo={**UNDO, "http": {**DELETE, "json": body}, "idempotency": "natural"}, verify=VERIFY)
+    override(undo={**UNDO, "http": {**DELETE, "json": body}, "idempotency": "natural"}, verify=VERIFY)
     remote.answers(reply(204), reply(200, {"state": "closed"}))
     with pipeline.failing():
         order("cup")
@@ -104,7 +104,7 @@ def test_an_unclassified_tool_is_undone_and_verified_as_the_override_file_says(
 
 def test_an_optional_argument_is_left_out_of_the_body(pipeline: MemoryPipeline, remote: Remote) -> None:
     body = {"item": "{input.item}", "note": "{input.note}"}
-    overlay(undo={**UNDO, "http": DELETE | {"json": body}, "optional_arguments": ["input.note"]})
+    override(undo={**UNDO, "http": DELETE | {"json": body}, "optional_arguments": ["input.note"]})
     remote.answers(reply(204))
     fail(pipeline)
     assert [json.loads(seen.body) for seen in remote.seen] == [{"item": "a cup"}]
@@ -139,7 +139,7 @@ def test_an_undo_in_code_is_verified_by_a_request(pipeline: MemoryPipeline, remo
     def cancel(id: int) -> None:
         cancelled.append(id)
 
-    overlay(verify={**VERIFY, "credentials": "shop"})
+    override(verify={**VERIFY, "credentials": "shop"})
     remote.answers(reply(200, {"state": "open"}), reply(410))
     with pipeline.failing(order):
         order()
@@ -160,7 +160,7 @@ def test_a_call_that_the_agent_reverted_is_not_undone_by_a_request_that_replaces
     @unclassified("shop.cancel")
     def cancel(id: str) -> None: ...
 
-    overlay(undo=UNDO)
+    override(undo=UNDO)
     with pipeline.failing():
         cancel(order()["id"])
     pipeline.work(60)
@@ -226,7 +226,7 @@ REPLIES = {
 def test_an_undo_is_sent_once_and_its_response_is_classified_exactly(
     pipeline: MemoryPipeline, remote: Remote, options: dict[str, Any], answer: bytes, status: str
 ) -> None:
-    overlay(undo={**UNDO, **options})
+    override(undo={**UNDO, **options})
     remote.answers(answer)
     fail(pipeline)
     assert ([end.status for end in ends(pipeline)], remote.requests) == ([status], ["DELETE /v1/orders/7"])
@@ -237,7 +237,7 @@ def test_a_service_with_idempotency_keys_gets_the_same_key_again_only_on_the_nex
     pipeline: MemoryPipeline, remote: Remote
 ) -> None:
     refund = {"method": "POST", "url": "{base}/refunds", "form": {"of": "{output.id}"}, "headers": {"Key": "{key}"}}
-    overlay(undo={**UNDO, "http": refund, "attempts": 5})
+    override(undo={**UNDO, "http": refund, "attempts": 5})
     remote.answers(b"", reply(502), reply(201, {}))
     fail(pipeline, "a&b=c")
     assert [end.status for end in ends(pipeline)] == ["UNKNOWN", "UNKNOWN", "UNDONE"]
@@ -258,14 +258,14 @@ def test_a_service_with_idempotency_keys_gets_the_same_key_again_only_on_the_nex
 def test_what_support_has_cancelled_is_cancelled_again_only_without_a_guard(
     pipeline: MemoryPipeline, remote: Remote, undo: dict[str, Any], verify: dict[str, Any], methods: list[str]
 ) -> None:
-    overlay(undo=UNDO | undo, verify=VERIFY | verify)
+    override(undo=UNDO | undo, verify=VERIFY | verify)
     remote.answers(reply(200, {"state": "cancelled"}))
     fail(pipeline)
     assert (pipeline.end(), {seen.method for seen in remote.seen}) == (["COMPENSATED"], set(methods))
 
 
 def test_an_accepted_undo_is_awaited_and_not_resent(pipeline: MemoryPipeline, remote: Remote) -> None:
-    overlay(undo=UNDO, verify=VERIFY)
+    override(undo=UNDO, verify=VERIFY)
     remote.answers(reply(200, {"state": "open"}), reply(202), reply(200, {"state": "open"}), reply(410))
     fail(pipeline)
     error = ends(pipeline)[0].error
@@ -282,7 +282,7 @@ def test_an_accepted_undo_is_awaited_and_not_resent(pipeline: MemoryPipeline, re
 def test_a_verify_is_not_taken_in_by_a_reply_that_is_about_something_else(
     pipeline: MemoryPipeline, remote: Remote, answer: bytes
 ) -> None:
-    overlay(undo=UNDO, verify=VERIFY)
+    override(undo=UNDO, verify=VERIFY)
     remote.answers(reply(200, {"state": "open"}), reply(204), answer)
     fail(pipeline)
     assert {end.status for end in ends(pipeline)} == {"UNKNOWN"}
@@ -300,10 +300,10 @@ def test_a_verify_is_not_taken_in_by_a_reply_that_is_about_something_else(
 def test_a_probe_finds_the_outcome_of_a_call_and_its_undo_arguments(
     pipeline: MemoryPipeline, remote: Remote, answer: bytes, decision: Decision, undos: list[str]
 ) -> None:
-    overlay(undo=UNDO, probe=PROBE, idempotency="key")
+    override(undo=UNDO, probe=PROBE, idempotency="key")
     remote.answer = lambda seen: answer if seen.method == "GET" else reply(204)
     fail(pipeline, answered=False)
-    assert {fact.decision for fact in pipeline.all_facts() if isinstance(fact, Resolution)} == {decision}
+    assert {event.decision for event in pipeline.all_events() if isinstance(event, Resolution)} == {decision}
     assert remote.requests[0].startswith("GET /v1/orders?ref=")
     assert [request for request in remote.requests if not request.startswith("GET")] == undos
     assert pipeline.end() == (["TURNED", "unknown"] if decision is Decision.UNKNOWN else ["COMPENSATED"])
@@ -338,7 +338,7 @@ def test_no_condition_matches_a_reply_that_lacks_its_field(condition: str, body:
 
 
 def test_an_operator_can_edit_the_values_of_a_request(pipeline: MemoryPipeline, remote: Remote) -> None:
-    overlay(undo=UNDO, verify=VERIFY)
+    override(undo=UNDO, verify=VERIFY)
     remote.answers(reply(200, {"state": "open"}), reply(204), reply(410))
     fail(pipeline, "..")
     assert (remote.requests, [end.status for end in ends(pipeline)]) == ([], ["FAILED"])
@@ -373,7 +373,7 @@ def test_no_value_escapes_its_path_segment(value: object) -> None:
 def test_no_request_is_sent_with_a_value_that_could_address_other_resources(
     pipeline: MemoryPipeline, remote: Remote, http: dict[str, Any], value: object
 ) -> None:
-    overlay(undo={**UNDO, "http": {**DELETE, "url": "{base}/orders", **http}})
+    override(undo={**UNDO, "http": {**DELETE, "url": "{base}/orders", **http}})
     fail(pipeline, value)
     assert (remote.requests, pipeline.end()[0]) == ([], "TURNED")
 
@@ -420,11 +420,11 @@ def test_a_token_that_the_service_quotes_reaches_no_event_or_log(
     pipeline: MemoryPipeline, remote: Remote, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
-    overlay(undo=UNDO, probe=PROBE)
+    override(undo=UNDO, probe=PROBE)
     quoting = json.dumps({"orders": [{"id": 9, "item": "a cup", "by": TOKEN}]}).replace("_", "\\u005f").encode()
     remote.answers(reply(200, body=quoting), reply(400, body=quoting))
     fail(pipeline, answered=False)
-    everything = repr(pipeline.all_facts()) + repr(pipeline.incidents) + caplog.text
+    everything = repr(pipeline.all_events()) + repr(pipeline.incidents) + caplog.text
     assert "(secret)" in everything
     assert TOKEN[4:] not in everything
 
@@ -479,7 +479,7 @@ def test_a_service_with_an_untrusted_certificate_gets_no_token(tmp_path: Path) -
 
 
 def test_without_its_connection_an_undo_fails_without_effect_and_says_what_to_set(pipeline: MemoryPipeline) -> None:
-    overlay(undo=UNDO)
+    override(undo=UNDO)
     fail(pipeline)
     (end,) = ends(pipeline)
     assert end.error is not None

@@ -31,10 +31,10 @@ def offered_requests(service, subjects):
 def fail_over(pipeline, changelog):
     old = pipeline.partition
     changelog.update(old.changes())
-    pipeline.partition = Partition(0, old._terms)
+    pipeline.partition = Partition(0, old._config)
     for key, value in changelog.items():
         pipeline.partition.restore(key, value)
-    pipeline.partition.restored(old.folded_to)
+    pipeline.partition.restored(old.applied_to)
 
 
 @pytest.mark.slow

@@ -80,16 +80,16 @@ def incident_of(ledger: Ledger, kind: str) -> Incident:
 
 def decide(ledger: Ledger, incident: Incident, decision: Decision, phase: Phase = Phase.TURNED) -> None:
     given = b'{"id": "re_7"}' if decision is Decision.EDIT_ARGS else None
-    ruling = IncidentDecision(decision, "ann", "seen at the remote", "pi_1", given)
-    for fact in build_resolutions(
-        incident, ruling, phase=phase, entries=list_entries(ledger), unread=(), now_ms=ledger.now_ms
+    incident_decision = IncidentDecision(decision, "ann", "seen at the remote", "pi_1", given)
+    for event in build_resolutions(
+        incident, incident_decision, phase=phase, entries=list_entries(ledger), unread=(), now_ms=ledger.now_ms
     ):
-        assert (fact.by, fact.writer, fact.reason) == ("ann", Party.PERSON, "seen at the remote")
-        tool = fact.attributes.get(BREAKER_RESET_TOOL)
+        assert (event.by, event.writer, event.reason) == ("ann", Party.PERSON, "seen at the remote")
+        tool = event.attributes.get(BREAKER_RESET_TOOL)
         if tool is None:
-            ledger.append(fact)
+            ledger.append(event)
         else:
-            ledger.append(None, raw=encode(fact), key=breaker_reset_key(tool))
+            ledger.append(None, raw=encode(event), key=breaker_reset_key(tool))
 
 
 @pytest.mark.parametrize(("kind", "decision"), CASES)
@@ -146,9 +146,11 @@ def test_evidence_names_every_attempt_and_is_refused_while_one_is_open_or_known_
     with pytest.raises(Refused, match="is still in progress"):
         decide(ledger, incident, Decision.MARK_ABSENT)
     ledger.ended("x", StepStatus.UNKNOWN, attempt="p2")
-    ruling = IncidentDecision(Decision.MARK_ABSENT, "ann", "asked them")
-    (fact,) = build_resolutions(incident, ruling, phase=Phase.TURNED, entries=list_entries(ledger), unread=(), now_ms=1)
-    assert fact.attempts == ("p1", "p2")
+    incident_decision = IncidentDecision(Decision.MARK_ABSENT, "ann", "asked them")
+    (event,) = build_resolutions(
+        incident, incident_decision, phase=Phase.TURNED, entries=list_entries(ledger), unread=(), now_ms=1
+    )
+    assert event.attempts == ("p1", "p2")
     ledger.ended("x", StepStatus.SUCCEEDED, attempt="p2")
     with pytest.raises(Refused, match="x is already known to have taken effect"):
         decide(ledger, incident, Decision.MARK_ABSENT)

@@ -67,11 +67,11 @@ def test_an_undo_that_failed_after_the_list_was_shown_is_left_alone() -> None:
 @pytest.mark.failure_case("C32")
 def test_an_undo_that_failed_again_is_left_alone_and_a_second_click_changes_nothing() -> None:
     ledger = given_up("pay", "book")
-    fact = build_retry_event(shown(ledger), REQUEST, ledger.now_ms)
-    ledger.append(fact)
+    event = build_retry_event(shown(ledger), REQUEST, ledger.now_ms)
+    ledger.append(event)
     fails(ledger, "pay", generation=1)
     before = [ledger.step(tool) for tool in TOOLS]
-    ledger.append(fact)
+    ledger.append(event)
     assert [ledger.step(tool) for tool in TOOLS] == before
     assert states(ledger)["pay"] is UndoState.DEAD
 

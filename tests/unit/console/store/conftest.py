@@ -41,7 +41,7 @@ class ShopLedger(Ledger):
 
     def records(self, ledger_start=0):
         """Return all that Kafka holds, topic by topic."""
-        topic, offsets = self.terms.topics.ledger, Counter()
+        topic, offsets = self.config.topics.ledger, Counter()
         found = [Record(topic, 0, e.offset, e.appended_at_ms, e.key, e.value) for e in self.entries[ledger_start:]]
         for out in self.raw:
             if out.topic != topic:
@@ -49,13 +49,13 @@ class ShopLedger(Ledger):
                 offsets[out.topic] += 1
         return found
 
-    def order(self, name, amount="10", currency="EUR", *, tool="pay", agent="a", tenant="", end=None, **terms):
+    def order(self, name, amount="10", currency="EUR", *, tool="pay", agent="a", tenant="", end=None, **options):
         """Start a workflow, make the call `s`, and report `end`."""
         self.workflow_id, self.now_ms = name, self.now_ms + 1
         attributes = {"tenant": tenant} if tenant else {}
         self.append(WorkflowEvent(name, 0, WorkflowStatus.STARTED, agent, lease_ms=30_000, attributes=attributes))
         money = {"amount": amount, "currency": currency}
-        self.started("s", contract_of(tool, **terms), attributes=money, input_payload=b'{"n": 1}')
+        self.started("s", contract_of(tool, **options), attributes=money, input_payload=b'{"n": 1}')
         self.ended("s", StepStatus.SUCCEEDED, external_resource_ids={"id": f"ch_{name}"}, output_payload=b'"ok"')
         if end is not None:
             self.report(WorkflowStatus(end))

@@ -59,7 +59,7 @@ def test_a_heartbeat_timeout_applies_exactly_when_it_does_in_the_processor(ledge
 def test_the_archived_status_of_an_evicted_workflow_is_not_listed(ledger, read):
     ledger.order("w", end="FAILED")
     ledger.undone("s")
-    ledger.now_ms += ledger.terms.grace_ms + 1
+    ledger.now_ms += ledger.config.grace_ms + 1
     ledger.order("other")
     assert any(is_archive_key(record.key) for record in ledger.records())
     assert [row.workflow_id for row in read().statuses().rows] == ["other"]
@@ -91,7 +91,7 @@ def test_unreadable_records_are_counted_and_hide_nothing(ledger, open_store):
 
 @pytest.mark.parametrize("grace_ms", [300_000, 3_600_000], ids=["same-grace", "longer-grace"])
 def test_a_reused_id_has_several_runs(ledger, open_store, grace_ms):
-    ledger.terms = replace(ledger.terms, grace_ms=300_000)
+    ledger.config = replace(ledger.config, grace_ms=300_000)
     ledger.crash()
     ledger.order("w", end="SUCCEEDED")
     ledger.now_ms += 400_000
@@ -107,7 +107,7 @@ def test_a_reused_id_has_several_runs(ledger, open_store, grace_ms):
 
 
 def test_an_open_workflow_whose_start_has_expired_is_restored_from_its_snapshot(ledger, open_store):
-    ledger.terms = replace(ledger.terms, carry_after_ms=5_000)
+    ledger.config = replace(ledger.config, carry_after_ms=5_000)
     ledger.crash()
     ledger.stuck("w", "25")
     expired = len(ledger.entries)
@@ -191,7 +191,7 @@ def test_unsigned_and_copied_decisions_change_nothing_even_after_a_restart(ledge
     ]
     detail = store.workflow("w")
     assert (detail.steps[0].undo_state, detail.timeline[-1].status) == ("dead", "ignored")
-    assert store.ledger_entries("w")[-1].fact == failed
+    assert store.ledger_entries("w")[-1].event == failed
 
 
 def test_a_bug_in_storing_one_workflow_does_not_stop_the_others(ledger, read, monkeypatch):

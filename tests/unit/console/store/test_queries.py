@@ -24,7 +24,7 @@ from amends.console.views.read_model import IncidentFilter
 from amends.kafka.records import Record
 from amends.processors.throttling.circuit_breaker import Breaker, build_breaker_incident
 from amends.schemas.commands import Incident, IncidentState, Phase
-from amends.schemas.facts import ApprovalTerms, Decision, Party, StepEvent, StepStatus, UndoStatus, WorkflowStatus
+from amends.schemas.facts import Decision, Party, RequestedApproval, StepEvent, StepStatus, UndoStatus, WorkflowStatus
 from amends.schemas.rules.amounts import money_of
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.operator_actions import Target, build_pause, build_resume, destinations
@@ -91,7 +91,11 @@ def test_an_outage_shows_the_total_of_its_undos_and_asks_for_no_decision(ledger,
 
 def test_a_call_that_waits_for_approval_puts_nothing_at_risk(ledger, read):
     ledger.start()
-    request = {"approval": ApprovalTerms("d", "ann"), "attributes": {"amount": "5000"}, "input_payload": b'{"to": 1}'}
+    request = {
+        "approval": RequestedApproval("d", "ann"),
+        "attributes": {"amount": "5000"},
+        "input_payload": b'{"to": 1}',
+    }
     ledger.append(StepEvent("w", "s", "p1", 0, StepStatus.REQUESTED, "wire", **request))
     store = read()
     (row,) = store.incidents(IncidentFilter(kind=APPROVAL_INCIDENT)).rows

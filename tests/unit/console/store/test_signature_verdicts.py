@@ -19,12 +19,12 @@ def keys(tmp_path):
 
 
 def verify_with(ledger, keys):
-    ledger.partition = ScreenedPartition(0, ledger.terms, keys.keyring.screen, lambda *_: None)
+    ledger.partition = ScreenedPartition(0, ledger.config, keys.keyring.screen, lambda *_: None)
 
 
 def test_an_unsigned_decision_is_shown_as_applied_once_a_processor_has_applied_it(ledger, keys, open_store):
     store, event = open_store(keyring=keys.keyring), request(ledger, "w")
-    unread = Record(ledger.terms.topics.ledger, 0, len(ledger.entries), ledger.now_ms, b"w", encode(event))
+    unread = Record(ledger.config.topics.ledger, 0, len(ledger.entries), ledger.now_ms, b"w", encode(event))
     assert outcomes(store, [*ledger.records(), unread], ledger.now_ms) == {"w": "unverified"}
     ledger.append(event)
     assert ledger.commanded()

@@ -25,7 +25,7 @@ def test_every_run_has_the_processors_phase_and_steps(database, first, open_stor
         run = Run(*draw_scenario(seed), trace=False)
         run.play()
         pipeline = run.pipeline
-        store, topic = open_store(grace_ms=pipeline.terms.grace_ms), pipeline.topics.ledger
+        store, topic = open_store(grace_ms=pipeline.config.grace_ms), pipeline.topics.ledger
         records = []
         store.ledger = FakeKafka(records.copy)
         for number in range(pipeline.mix.partitions):
@@ -35,7 +35,7 @@ def test_every_run_has_the_processors_phase_and_steps(database, first, open_stor
                 store.ingest(records[-1:])
             if pipeline.broker.start(topic, number):  # `Case` needs the whole ledger
                 continue
-            case = Case(ledger, pipeline.terms, set(), number)
+            case = Case(ledger, pipeline.config, set(), number)
             for name in {record.key.decode() for record in ledger if not record.key.startswith(b"\0")}:
                 for expected in (each for each in case.runs(name) if each.header.started_offset in case.begun):
                     if not expected.steps and len(case.runs(name)) > 20:
@@ -60,7 +60,7 @@ def test_rows_that_follow_each_change_equal_rows_that_are_written_whole(seed, op
     run = Run(*draw_scenario(seed), trace=False)
     run.play()
     pipeline, records = run.pipeline, []
-    changed, whole = (open_store(grace_ms=pipeline.terms.grace_ms) for _ in range(2))
+    changed, whole = (open_store(grace_ms=pipeline.config.grace_ms) for _ in range(2))
     changed.ledger = FakeKafka(records.copy)
     for number in range(pipeline.mix.partitions):
         for r in pipeline.broker.read(topic := pipeline.topics.ledger, number):

@@ -130,7 +130,7 @@ def test_a_download_is_whole_or_rejected(store, monkeypatch, path):
 @pytest.mark.parametrize("database", ["sqlite"])
 def test_only_the_latest_run_of_an_id_can_be_selected(ledger, read):
     ledger.order("again", end="SUCCEEDED")
-    ledger.now_ms += 2 * ledger.terms.grace_ms
+    ledger.now_ms += 2 * ledger.config.grace_ms
     ledger.order("again", end="SUCCEEDED")
     assert [row.is_superseded for row in read().workflows().rows] == [False, True]
     assert read_page(read(), "/workflows").count('name="ids" value="again"') == 1

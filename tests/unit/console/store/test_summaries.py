@@ -79,7 +79,7 @@ def test_a_new_run_of_an_id_fetches_only_the_newest_runs_and_a_late_event_its_ow
     serve = store.ledger.read
     monkeypatch.setattr(store.ledger, "read", lambda part, offsets: fetched.extend(offsets) or serve(part, offsets))
     for _ in range(6):
-        ledger.now_ms += ledger.terms.grace_ms + 1
+        ledger.now_ms += ledger.config.grace_ms + 1
         ledger.order("w", end="SUCCEEDED")
         fetched.clear()
         read()

@@ -20,7 +20,7 @@ from amends.console.views.read_model import (
     dead_letter_row,
     with_open_incidents,
 )
-from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.keys import archive_key
 from amends.schemas.serialization.codec import Record, encode
 from amends.schemas.text import escape_lines
@@ -43,14 +43,14 @@ def on_topic(record: Record, key: str) -> OnTopic:
     return OnTopic(key.encode(), encode(record))
 
 
-def echo(workflow_id: str, folded_to: int, phase: Phase = Phase.RUNNING, **more: Any) -> WorkflowEcho:
-    return WorkflowEcho(workflow_id, 0, 0, phase, folded_to, **more)
+def status_record(workflow_id: str, folded_to: int, phase: Phase = Phase.RUNNING, **more: Any) -> StatusRecord:
+    return StatusRecord(workflow_id, 0, 0, phase, folded_to, **more)
 
 
 def test_a_zombies_older_status_never_wins() -> None:
-    table = LatestByKey(WorkflowEcho)
-    table.apply_record(on_topic(echo("a", 10, Phase.COMPENSATED), "a"))
-    table.apply_record(on_topic(echo("a", 7, Phase.RUNNING), "a"))
+    table = LatestByKey(StatusRecord)
+    table.apply_record(on_topic(status_record("a", 10, Phase.COMPENSATED), "a"))
+    table.apply_record(on_topic(status_record("a", 7, Phase.RUNNING), "a"))
     found = table.get("a")
     assert found is not None
     assert found.phase is Phase.COMPENSATED
@@ -94,23 +94,23 @@ def test_a_zombie_does_not_open_a_breaker_again() -> None:
 
 
 def test_a_tombstone_removes_the_row() -> None:
-    table = LatestByKey(WorkflowEcho)
-    table.apply_record(on_topic(echo("a", 1), "a"))
+    table = LatestByKey(StatusRecord)
+    table.apply_record(on_topic(status_record("a", 1), "a"))
     table.apply_record(OnTopic(b"a", None))
     assert table.rows() == []
 
 
 def test_an_archived_status_is_not_a_row() -> None:
-    table = LatestByKey(WorkflowEcho)
-    table.apply_record(on_topic(echo("a", 1), archive_key("a").decode()))
+    table = LatestByKey(StatusRecord)
+    table.apply_record(on_topic(status_record("a", 1), archive_key("a").decode()))
     assert table.rows() == []
 
 
 def test_an_unreadable_record_hides_no_other() -> None:
-    table = LatestByKey(WorkflowEcho)
+    table = LatestByKey(StatusRecord)
     table.apply_record(OnTopic(b"b", b"garbage", offset=4))
     table.apply_record(on_topic(least(DeadLetter), "c"))
-    table.apply_record(on_topic(echo("a", 1), "a"))
+    table.apply_record(on_topic(status_record("a", 1), "a"))
     assert [row.workflow_id for row in table.rows()] == ["a"]
     assert [row.key for row in table.unreadable] == ["b", "c"]
 
@@ -129,9 +129,9 @@ def test_an_unreadable_record_hides_no_other() -> None:
 )
 def test_workflows_are_filtered(wanted: WorkflowFilter, expected: set[str]) -> None:
     rows = [
-        echo("a", 1, agent_id="x", started_at_ms=10, vacant_since_ms=30),
-        echo("b", 1, Phase.TURNED, incidents_open=1, started_at_ms=20),
-        echo("c", 1, Phase.SUCCEEDED, started_at_ms=90),
+        status_record("a", 1, agent_id="x", started_at_ms=10, vacant_since_ms=30),
+        status_record("b", 1, Phase.TURNED, incidents_open=1, started_at_ms=20),
+        status_record("c", 1, Phase.SUCCEEDED, started_at_ms=90),
     ]
     assert {row.workflow_id for row in rows if wanted.wants(row)} == expected
 
@@ -140,7 +140,9 @@ def test_incidents_of_a_workflow_are_counted_by_their_current_state() -> None:
     opened = dataclasses.replace(least(Incident), workflow_id="a", workflow_offset=0, state=IncidentState.OPEN)
     of_an_older_instance = dataclasses.replace(opened, workflow_offset=7)
     closed = dataclasses.replace(opened, state=IncidentState.CLOSED)
-    rows = with_open_incidents([echo("a", 1), echo("b", 1, incidents_open=3)], [opened, closed, of_an_older_instance])
+    rows = with_open_incidents(
+        [status_record("a", 1), status_record("b", 1, incidents_open=3)], [opened, closed, of_an_older_instance]
+    )
     assert [row.incidents_open for row in rows] == [1, 0]
 
 
@@ -176,7 +178,7 @@ def test_text_from_a_record_cannot_move_the_terminal_cursor() -> None:
     assert escape_lines("a\x1b[2Jb\nc\r") == "a\\x1b[2Jb\nc\\x0d"
 
 
-@pytest.mark.parametrize("record", [full(DeadLetter), least(WorkflowEcho), full(Incident)])
+@pytest.mark.parametrize("record", [full(DeadLetter), least(StatusRecord), full(Incident)])
 def test_every_row_is_json(record: Record) -> None:
     assert json.loads(json.dumps(as_json(record))) == as_json(record)
 

@@ -15,15 +15,15 @@ from amends.console.views.steps import LedgerEntry
 from amends.console.views.timeline import WorkflowReport, build_workflow_report
 from amends.schemas.attributes.decisions import BEFORE_UNDO
 from amends.schemas.attributes.undos import REPORTED_DONE
-from amends.schemas.commands import EndedEpoch, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import EndedEpoch, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.contract import Contract, Effect, UndoTerms
 from amends.schemas.facts import (
-    Carry,
     Decision,
-    Fact,
     Failure,
+    LedgerEvent,
     Party,
     Resolution,
+    Snapshot,
     StepEvent,
     StepStatus,
     Timeout,
@@ -57,14 +57,14 @@ def undo(status: UndoStatus, *, attempt: int = 0, **more: Any) -> UndoEvent:
     return UndoEvent("order-1", "charge-step", 0, attempt, status, owner="d1", **more)
 
 
-def echo(phase: Phase, epoch: int, offset: int = 0) -> WorkflowEcho:
-    return WorkflowEcho("order-1", offset, epoch, phase, folded_to=99)
+def status_record(phase: Phase, epoch: int, offset: int = 0) -> StatusRecord:
+    return StatusRecord("order-1", offset, epoch, phase, folded_to=99)
 
 
 def story(
-    *facts: Fact | None, status: WorkflowEcho | None = None, incidents: tuple[Incident, ...] = ()
+    *events: LedgerEvent | None, status: StatusRecord | None = None, incidents: tuple[Incident, ...] = ()
 ) -> WorkflowReport:
-    entries = [LedgerEntry(offset, 1_000 + offset, fact) for offset, fact in enumerate(facts)]
+    entries = [LedgerEntry(offset, 1_000 + offset, event) for offset, event in enumerate(events)]
     return build_workflow_report("order-1", status, entries, incidents)
 
 
@@ -133,30 +133,30 @@ def test_an_attempt_that_timed_out_is_unknown() -> None:
 def test_a_step_marked_for_compensation_is_open_until_its_undo_closes() -> None:
     contract = encode(Contract("payments.charge", Effect.COMPENSABLE, undo=UndoTerms("refund", "payments")))
     called = step(StepStatus.STARTED, contract=contract), step(StepStatus.SUCCEEDED, undo_arguments=b"{}")
-    facts: list[Fact | None] = [STARTED, *called, workflow(WorkflowStatus.FAILED)]
-    turned = echo(Phase.TURNED, 1)
-    assert "not undone yet" in story(*facts, status=turned).open[0]
-    facts.append(undo(UndoStatus.STARTED))
-    assert "its undo is in progress" in story(*facts, status=turned).open[0]
-    facts.append(undo(UndoStatus.FAILED, error=Failure("Busy", "try later")))
-    assert "waits for attempt 2" in story(*facts, status=turned).open[0]
-    facts.append(undo(UndoStatus.UNDONE, attempt=1, verified=True))
-    told = story(*facts, status=echo(Phase.COMPENSATED, 1))
+    events: list[LedgerEvent | None] = [STARTED, *called, workflow(WorkflowStatus.FAILED)]
+    rolling_back = status_record(Phase.TURNED, 1)
+    assert "not undone yet" in story(*events, status=rolling_back).open[0]
+    events.append(undo(UndoStatus.STARTED))
+    assert "its undo is in progress" in story(*events, status=rolling_back).open[0]
+    events.append(undo(UndoStatus.FAILED, error=Failure("Busy", "try later")))
+    assert "waits for attempt 2" in story(*events, status=rolling_back).open[0]
+    events.append(undo(UndoStatus.UNDONE, attempt=1, verified=True))
+    told = story(*events, status=status_record(Phase.COMPENSATED, 1))
     assert told.open == ()
     assert told.to_do == ()
     assert told.steps[0].undo == "undone, verified"
 
 
 def test_steps_that_a_rollback_kept_are_not_open_and_a_workflow_without_an_agent_gets_advice() -> None:
-    status = replace(echo(Phase.RUNNING, 1), turns=(EndedEpoch(0, 2),), vacant_since_ms=5)
-    facts = (
+    status = replace(status_record(Phase.RUNNING, 1), turns=(EndedEpoch(0, 2),), vacant_since_ms=5)
+    events = (
         STARTED,
         step(StepStatus.SUCCEEDED),
         workflow(WorkflowStatus.SAVEPOINT, savepoint="paid"),
         step(StepStatus.STARTED, name="late"),
         workflow(WorkflowStatus.ROLLBACK_REQUESTED, savepoint="paid"),
     )
-    told = story(*facts, status=status)
+    told = story(*events, status=status)
     assert [line.partition(" ")[0] for line in told.open] == ["payments.late"]
     assert "on_existing" in told.to_do[0]
 
@@ -187,22 +187,22 @@ def test_the_open_incidents_of_the_workflow_are_its_next_actions() -> None:
         incident(2, IncidentState.CLOSED),
         incident(3, IncidentState.OPEN, "order-2"),
     )
-    told = story(STARTED, status=echo(Phase.TURNED, 1), incidents=incidents)
+    told = story(STARTED, status=status_record(Phase.TURNED, 1), incidents=incidents)
     assert len(told.to_do) == 1
     assert "amends incidents show 11111111" in told.to_do[0]
 
 
 def test_a_step_that_waits_for_an_operator_names_its_incident() -> None:
     asked = Incident("7" * 32, "dead", IncidentState.OPEN, 1, "", "", "order-1", 0, step_id="charge-step")
-    facts = (STARTED, step(StepStatus.SUCCEEDED), workflow(WorkflowStatus.FAILED))
-    told = story(*facts, status=echo(Phase.TURNED, 1), incidents=(asked,))
+    events = (STARTED, step(StepStatus.SUCCEEDED), workflow(WorkflowStatus.FAILED))
+    told = story(*events, status=status_record(Phase.TURNED, 1), incidents=(asked,))
     assert told.open[0].endswith("not undone yet; incident 77777777")
 
 
 def test_an_older_run_of_the_same_id_is_left_out() -> None:
     again = workflow(WorkflowStatus.STARTED)
     old, new = step(StepStatus.SUCCEEDED, name="old", workflow_offset=0), step(StepStatus.STARTED, workflow_offset=2)
-    for status in (echo(Phase.RUNNING, 0, offset=2), None):
+    for status in (status_record(Phase.RUNNING, 0, offset=2), None):
         told = story(STARTED, old, again, new, status=status)
         assert told.workflow_offset == 2
         assert [row.tool for row in told.steps] == ["payments.charge"]
@@ -246,23 +246,25 @@ def test_without_a_status_record_the_report_asks_for_a_processor() -> None:
     assert "check that a processor is running" in story(STARTED).to_do[0]
 
 
-ANY_FACT = any_record(StepEvent, WorkflowEvent, UndoEvent, Resolution, Timeout, Carry)
+ANY_EVENT = any_record(StepEvent, WorkflowEvent, UndoEvent, Resolution, Timeout, Snapshot)
 
 
 @pytest.mark.slow
-@given(st.lists(ANY_FACT, max_size=6), st.none() | any_record(WorkflowEcho), st.lists(any_record(Incident), max_size=2))
-def test_any_events_give_a_report(facts: list[Any], status: WorkflowEcho | None, incidents: list[Incident]) -> None:
+@given(
+    st.lists(ANY_EVENT, max_size=6), st.none() | any_record(StatusRecord), st.lists(any_record(Incident), max_size=2)
+)
+def test_any_events_give_a_report(events: list[Any], status: StatusRecord | None, incidents: list[Incident]) -> None:
     story = build_workflow_report(
-        "order-1", status, [LedgerEntry(offset, offset, fact) for offset, fact in enumerate(facts)], incidents
+        "order-1", status, [LedgerEntry(offset, offset, event) for offset, event in enumerate(events)], incidents
     )
     assert story.workflow_id == "order-1"
-    assert len(story.moments) <= len(facts)
+    assert len(story.moments) <= len(events)
     assert all(moment.what for moment in story.moments)
 
 
-@given(ANY_FACT)
-def test_every_event_has_a_description(fact: Any) -> None:
-    _, what = event_text.describe_ledger_event(fact, {})
+@given(ANY_EVENT)
+def test_every_event_has_a_description(event: Any) -> None:
+    _, what = event_text.describe_ledger_event(event, {})
     assert what
 
 

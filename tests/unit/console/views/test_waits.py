@@ -34,7 +34,9 @@ def fail_with_a_refund_that_asks_for_half_an_hour(bench):
 
 def test_a_retry_is_announced_for_the_time_that_the_service_asked_for(bench):
     fail_with_a_refund_that_asks_for_half_an_hour(bench)
-    failed = next(e for e in bench.entries("a") if isinstance(e.fact, UndoEvent) and e.fact.status is UndoStatus.FAILED)
+    failed = next(
+        e for e in bench.entries("a") if isinstance(e.event, UndoEvent) and e.event.status is UndoStatus.FAILED
+    )
     (wait,) = report(bench).to_do
     assert f"try its undo again, not before {format_timestamp(failed.appended_at_ms + 1_800_000)} UTC" in wait
 
@@ -59,7 +61,7 @@ def test_a_decision_that_awaits_a_second_operator_does_not_show_as_taken(bench):
 def test_a_run_whose_start_has_expired_is_replayed_from_its_snapshot(bench):
     fail_with_a_refund_that_asks_for_half_an_hour(bench)
     entries, contracts = bench.entries("a"), PartitionContracts()
-    contracts.of(next(e.fact.contract for e in entries if isinstance(e.fact, StepEvent) and e.fact.contract))
+    contracts.of(next(e.event.contract for e in entries if isinstance(e.event, StepEvent) and e.event.contract))
     last, workflow = entries[-1], replay_run("a", entries[0].offset, entries).workflow
     (snapshot,) = build_snapshot_events(workflow, contracts, IdleGaps(), last.offset, last.appended_at_ms)
     assert "cannot be replayed" in report(bench, [last]).to_do[0]

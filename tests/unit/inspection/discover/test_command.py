@@ -11,7 +11,7 @@ from tests.support.remote_services import TOKEN, dead_remote, http_remote, mcp_r
 from tests.unit.inspection.discover import travel_tools
 
 from amends.integrations.tool_loop import protect
-from amends.producers.execution.overlay_file import read_overlay
+from amends.producers.execution.overlay_file import read_overrides
 from amends.testing import Sandbox
 from amends.tools import ContractError
 from amends.tools.contracts.catalog import Catalog
@@ -84,7 +84,7 @@ def test_accepted_proposals_for_python_tools_undo_them(proposals, contracts):
         call(contracts, "reserve_room", lambda city: asyncio.run(travel_tools.reserve_room(city)), city="Rome")
         assert len(travel_tools.BOOKED) == 2
     assert travel_tools.BOOKED == {}
-    assert list(read_overlay(contracts)["tools"]) == ["book_flight", "reserve_room"]
+    assert list(read_overrides(contracts)["tools"]) == ["book_flight", "reserve_room"]
 
 
 def test_each_tool_has_a_proposal_or_a_reason():
@@ -128,7 +128,7 @@ def test_nothing_loads_a_file_of_proposals(tmp_path, name):
     for load in (
         Catalog,
         lambda path: HandlerRegistry().load([path]),
-        lambda path: ContractSources(read_overlay(path)),
+        lambda path: ContractSources(read_overrides(path)),
     ):
         with pytest.raises(ContractError, match="proposals"):
             load(path)
@@ -143,7 +143,7 @@ def test_accepting_keeps_the_comments_and_contracts_of_the_file(proposals, contr
     for _ in range(2):
         run("accept", proposals, "book_flight", "--into", contracts)
     assert contracts.read_text().startswith(before)
-    assert list(read_overlay(contracts)["tools"]) == ["send_email", "book_flight"]
+    assert list(read_overrides(contracts)["tools"]) == ["send_email", "book_flight"]
 
 
 def test_an_edited_proposal_is_checked_again(proposals, contracts):
@@ -263,7 +263,7 @@ def test_invalid_llm_output_is_dropped_and_reported(remote, answer, why):
 
 def test_a_reason_with_several_lines_stays_a_comment(remote, proposals):
     result = run(*asking(remote, [HIRE | {"reason": "it fits\ntools:\u2028  x: {}"}, 7]), "-o", proposals)
-    assert list(read_overlay(proposals)) == ["proposals"]
+    assert list(read_overrides(proposals)) == ["proposals"]
     assert "Dropped from the LLM's answer: item 2" in result.stderr
 
 

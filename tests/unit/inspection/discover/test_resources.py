@@ -7,7 +7,7 @@ import yaml
 from tests.support.discover import run
 
 from amends.integrations import intercept
-from amends.producers.execution.overlay_file import read_overlay
+from amends.producers.execution.overlay_file import read_overrides
 from amends.tools import ContractError
 
 SHOP = "https://shop.example/v1"
@@ -211,7 +211,7 @@ def test_a_resource_is_intercepted_only_once_it_is_accepted(discover, tmp_path, 
         intercept(contracts=[proposals])
     run("accept", proposals, "shop.pet", "--into", contracts)
     with intercept(contracts=[contracts]):
-        assert list(read_overlay(contracts)["resources"]) == ["shop.pet"]
+        assert list(read_overrides(contracts)["resources"]) == ["shop.pet"]
 
 
 def test_accepting_from_a_newer_document_keeps_the_users_edits(discover, tmp_path):

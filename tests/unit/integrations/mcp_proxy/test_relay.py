@@ -70,7 +70,7 @@ async def test_other_messages_pass_byte_for_byte_and_start_no_workflow(connect):
     up, down = b'{ "id": 1, "result": {"n": 1.10}}\n', b'{"id":1,  "method":"roots/list"}\n'
     wire.relay.from_server(down)
     wire.relay.from_client(up)
-    assert (wire.at_client.get_nowait(), wire.at_server, wire.ledger.all_facts()) == (down, [up], [])
+    assert (wire.at_client.get_nowait(), wire.at_server, wire.ledger.all_events()) == (down, [up], [])
 
 
 async def test_equal_calls_all_reach_the_server_and_hints_are_not_trusted(connect):
@@ -134,7 +134,7 @@ async def test_a_call_that_cannot_be_recorded_is_not_made(connect):
 async def test_the_policy_decides_on_a_tool_without_a_contract(connect, policy, calls):
     wire = connect(unclassified=policy)
     await wire.ask()
-    assert (wire.calls, wire.ledger.all_facts()) == (calls, [])
+    assert (wire.calls, wire.ledger.all_events()) == (calls, [])
 
 
 async def test_a_call_that_would_be_blocked_is_recorded_when_the_mode_is_observe():
@@ -155,7 +155,7 @@ async def test_a_report_or_else_the_option_decides_how_a_connection_ends(connect
     if reported:
         assert await wire.ask("ping", {OUTCOME: reported}) == {"id": 1, "result": {}}
     await wire.relay.close()
-    (id,) = {fact.workflow_id for fact in wire.ledger.all_facts()}
+    (id,) = {event.workflow_id for event in wire.ledger.all_events()}
     assert wire.ledger.statuses(id)[-1] == f"workflow {end}"
 
 

@@ -69,7 +69,7 @@ def held(folder):
 
 def test_parallel_writes_are_restored_and_a_new_item_is_removed(pipeline, prices):
     set_and_disconnect(prices, ("cup", "6"), ("cup", "7"), ("mug", "1"), password="correct-horse")
-    assert "correct-horse" not in repr(pipeline.all_facts())
+    assert "correct-horse" not in repr(pipeline.all_events())
     assert held(prices) == {"cup": "7", "mug": "1"}
     pipeline.work(30)
     assert (held(prices), pipeline.end()) == ({"cup": "5"}, ["COMPENSATED"])
@@ -108,7 +108,7 @@ def test_a_restore_whose_second_request_fails_has_an_unknown_outcome(pipeline, p
     (prices.parent / "contracts.yaml").write_text(CONTRACTS + second)
     set_and_disconnect(prices, ("cup", "6"))
     pipeline.work(2)
-    messages = [fact.error.message for fact in pipeline.all_facts() if getattr(fact, "error", None)]
+    messages = [event.error.message for event in pipeline.all_events() if getattr(event, "error", None)]
     assert any("for undo_then the service answered error" in each for each in messages), messages
 
 

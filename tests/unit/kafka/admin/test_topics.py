@@ -54,4 +54,4 @@ def test_a_processor_that_cannot_check_its_topics_exits_with_a_message_and_a_cod
 
     monkeypatch.setattr(startup_checks, "require_topics", fails)
     with pytest.raises(refusal, match=str(fault)):
-        check_start(KafkaSettings(), refold=False)
+        check_start(KafkaSettings(), rebuild=False)

@@ -13,8 +13,8 @@ from amends.kafka.ledger_cache.tail_or_seek import QUIET_MS, SEEK_COST_RECORDS, 
 Read = tuple[int, int, int]  # first offset, last offset, at_ms
 
 
-def costs(reads: Iterable[Read], *, seek_facts: int = SEEK_COST_RECORDS) -> tuple[int, int, int]:
-    """Return what is paid beside what was asked for, in facts: by the choice, by following on, by seeking each time."""
+def costs(reads: Iterable[Read], *, seek_events: int = SEEK_COST_RECORDS) -> tuple[int, int, int]:
+    """Return what is paid beside what was asked for, in events: by the choice, by following on, by always seeking."""
     chosen = followed = sought = 0
     worth: TailCredit | None = None
     for first, last, at_ms in reads:
@@ -24,7 +24,7 @@ def costs(reads: Iterable[Read], *, seek_facts: int = SEEK_COST_RECORDS) -> tupl
             sought += SEEK_COST_RECORDS
             # Let go on the way: what had been read until then, and a seek.
             chosen += wasted_records if worth.should_keep_tailing(first, at_ms) else worth.credit + SEEK_COST_RECORDS
-        worth = after_read(worth, first, last, at_ms, seek_facts=seek_facts)
+        worth = after_read(worth, first, last, at_ms, seek_events=seek_events)
     return chosen, followed, sought
 
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from tests.support.pager import opened
 
 from amends.local.dev_server.activity import Activity
-from amends.schemas.commands import EndedEpoch, Phase, WorkflowEcho
+from amends.schemas.commands import EndedEpoch, Phase, StatusRecord
 from amends.schemas.facts import Failure, UndoEvent, UndoStatus
 from amends.schemas.keys import partition_copy_key
 from amends.schemas.later_updates import describe_later_update, describe_recount
@@ -45,11 +45,11 @@ def test_a_partial_undo_prints_its_warnings_and_no_more_of_its_error():
 def test_each_rollback_is_printed_once():
     activity, partial, whole = Activity(TOPICS), (EndedEpoch(0, 3),), (EndedEpoch(1, -1),)
     statuses = [
-        WorkflowEcho("w", 0, 0, Phase.RUNNING, 1),
-        WorkflowEcho("w", 0, 1, Phase.RUNNING, 5, turns=partial, savepoint="paid"),
-        WorkflowEcho("w", 0, 1, Phase.RUNNING, 6, turns=partial, savepoint="paid"),
-        WorkflowEcho("w", 0, 2, Phase.TURNED, 7, turns=whole),
-        WorkflowEcho("w", 0, 2, Phase.COMPENSATED, 8, turns=whole),
+        StatusRecord("w", 0, 0, Phase.RUNNING, 1),
+        StatusRecord("w", 0, 1, Phase.RUNNING, 5, turns=partial, savepoint="paid"),
+        StatusRecord("w", 0, 1, Phase.RUNNING, 6, turns=partial, savepoint="paid"),
+        StatusRecord("w", 0, 2, Phase.TURNED, 7, turns=whole),
+        StatusRecord("w", 0, 2, Phase.COMPENSATED, 8, turns=whole),
     ]
     lines = [activity.apply(record(TOPICS.workflows, status)) for status in statuses]
     assert lines == ["", "rollback  w: to the savepoint paid", "", "rollback  w", ""]

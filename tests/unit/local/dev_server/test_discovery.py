@@ -11,7 +11,7 @@ from amends.console.operations.processor_settings import load_processor_settings
 from amends.kafka.access.default_broker import load_kafka_settings
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.local.dev_server.project import open_project
-from amends.producers.callbacks.bootstrap import door_from_environment
+from amends.producers.callbacks.bootstrap import endpoint_from_environment
 from amends.producers.execution.kafka_ledger import runtime_from_environment
 
 BROKER = "127.0.0.1:20001"
@@ -95,7 +95,7 @@ def test_a_stopped_server_is_not_used_and_the_error_says_to_start_it(stopped, mo
         start()
 
 
-@pytest.mark.parametrize("start", [runtime_from_environment, door_from_environment])
+@pytest.mark.parametrize("start", [runtime_from_environment, endpoint_from_environment])
 def test_a_program_that_needs_no_broker_to_start_warns_that_the_server_is_stopped(stopped, monkeypatch, caplog, start):
     os.environ.update(AMENDS_MODE="observe")
     os.environ.update(AMENDS_CALLBACKS__TOKEN_SECRETS="t" * 32, AMENDS_CALLBACKS__SIGNING_SECRETS="s" * 32)

@@ -11,12 +11,12 @@ from amends.local.scenarios.definitions import (
     random_kill_scenario,
 )
 from amends.local.scenarios.event_text import Narrator
-from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.facts import StepEvent, StepStatus, Timeout, TimeoutKind, UndoEvent, UndoStatus
 
 
-def echo(phase: Phase, folded_to: int) -> WorkflowEcho:
-    return WorkflowEcho(workflow_id="o-1", workflow_offset=0, epoch=0, phase=phase, folded_to=folded_to)
+def status_record(phase: Phase, folded_to: int) -> StatusRecord:
+    return StatusRecord(workflow_id="o-1", workflow_offset=0, epoch=0, phase=phase, folded_to=folded_to)
 
 
 def incident(state: IncidentState) -> Incident:
@@ -58,15 +58,15 @@ def test_a_heartbeat_is_not_worth_a_line() -> None:
 
 def test_an_older_status_record_changes_nothing() -> None:
     narrator = Narrator()
-    narrator.see(echo(Phase.COMPENSATED, 9))
-    assert words(narrator, echo(Phase.RUNNING, 3)) == ""
+    narrator.see(status_record(Phase.COMPENSATED, 9))
+    assert words(narrator, status_record(Phase.RUNNING, 3)) == ""
     assert narrator.phase("o-1") is Phase.COMPENSATED
     assert narrator.settled("o-1")
 
 
 def test_a_workflow_is_settled_when_it_is_closed_or_has_an_open_incident() -> None:
     narrator = Narrator()
-    narrator.see(echo(Phase.TURNED, 2))
+    narrator.see(status_record(Phase.TURNED, 2))
     assert not narrator.settled("o-1")
     narrator.see(incident(IncidentState.OPEN))
     assert narrator.settled("o-1")

@@ -31,8 +31,8 @@ def test_an_outage_is_added_whole(gaps: list[int]) -> None:
 
 @given(st.lists(st.integers(-LEASE_MS, 3 * LEASE_MS), min_size=1, max_size=30), st.data())
 def test_a_reader_that_starts_at_any_offset_computes_the_same_deadline(steps: list[int], data: st.DataObject) -> None:
-    """Clocks that go back, too. Seen by the simulation (seed 8065454): what was folded again from a later place held an
-    agent's silence for 4 ms shorter than the first fold, and accepted another Timeout."""
+    """Clocks that go back, too. Seen by the simulation (seed 8065454): what was replayed from a later place held an
+    agent's silence for 4 ms shorter than the first pass, and accepted another Timeout."""
     times = [10**9]
     for step_ms in steps:
         times.append(times[-1] + step_ms)

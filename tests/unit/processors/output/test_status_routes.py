@@ -11,7 +11,7 @@ from amends.processors.output.held_records import HOLD_MS, QUIET_RECORDS_MAX, He
 from amends.processors.state_machine.partition import Partition
 from amends.schemas.attributes.calls import FENCE, RESOLVE
 from amends.schemas.attributes.workflows import STATUS_SHARD
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.status_shards import GUEST
 from amends.schemas.serialization.codec import decode, encode
@@ -59,7 +59,7 @@ def test_a_status_goes_to_the_shard_of_its_agent_and_later_to_the_shared_topic()
     ledger.append(started(5))
     assert len({record.value for record in ledger.raw}) == 1
     assert routes(ledger) == [5, "later"]
-    assert ledger.of(WorkflowEcho)[-1].resumptions == ()
+    assert ledger.of(StatusRecord)[-1].resumptions == ()
 
 
 @pytest.mark.parametrize("shard", [None, "", "-1", "8", "x", "²", "9" * 5_000], ids=lambda shard: str(shard)[:4])
@@ -88,7 +88,7 @@ def test_both_agents_of_a_resumed_workflow_learn_of_a_rollback_after_a_failover(
     ledger = begun()
     ledger.append(started(2, "second"))
     assert routes(ledger) == [5, 2, "now"]
-    assert [each.agent_id for each in ledger.of(WorkflowEcho)[-1].resumptions] == ["a"]
+    assert [each.agent_id for each in ledger.of(StatusRecord)[-1].resumptions] == ["a"]
     ledger.crash()
     ledger.append(request())
     assert routes(ledger) == [5, 2, "now"]
@@ -180,7 +180,7 @@ class Cluster:
 
     def apply(self, engine, event):
         self.broker.append(TOPICS.ledger, key=event.workflow_id.encode(), value=encode(event), partition=0)
-        engine.fold_next(0)
+        engine.apply_next(0)
         self.send(engine)
 
     def send(self, engine):

@@ -483,7 +483,7 @@ def test_the_covering_undo_waits_until_no_covered_call_can_still_land() -> None:
     assert on.phase == "COMPENSATED"
 
 
-def turned_twice(on: Ledger) -> None:
+def rolled_back_twice(on: Ledger) -> None:
     """The item alone is to be undone, and then the cart, too, before that was begun."""
     on.start()
     did(on, "cart", ["c-1"], ["cart-1"], contract=covering("cart", "item"))
@@ -499,7 +499,7 @@ def turned_twice(on: Ledger) -> None:
 def test_a_covered_step_stays_covered_if_its_own_undo_was_started_and_released() -> None:
     """Seen by the simulation (seeds 20007870, 20052814): the item was undone once more, alone."""
     on = ledger()
-    turned_twice(on)
+    rolled_back_twice(on)
     on.undo("i1", UndoStatus.STARTED)
     on.undo("i1", UndoStatus.RELEASED)
     on.undone("cart")
@@ -509,7 +509,7 @@ def test_a_covered_step_stays_covered_if_its_own_undo_was_started_and_released()
 
 def test_a_covered_step_is_closed_if_its_own_undo_is_released_after_the_covering_one() -> None:
     on = ledger()
-    turned_twice(on)
+    rolled_back_twice(on)
     on.undo("i1", UndoStatus.STARTED)
     on.undone("cart")
     assert on.phase == "TURNED"
@@ -520,7 +520,7 @@ def test_a_covered_step_is_closed_if_its_own_undo_is_released_after_the_covering
 
 def test_a_covered_step_is_undone_alone_if_its_own_undo_may_have_taken_effect() -> None:
     on = ledger()
-    turned_twice(on)
+    rolled_back_twice(on)
     on.undo("i1", UndoStatus.STARTED)
     on.undo("i1", UndoStatus.UNKNOWN)
     on.wait(20_000)
@@ -529,7 +529,7 @@ def test_a_covered_step_is_undone_alone_if_its_own_undo_may_have_taken_effect() 
 
 def test_an_operators_retry_waits_for_the_covering_undo_in_progress() -> None:
     on = ledger()
-    turned_twice(on)
+    rolled_back_twice(on)
     on.undo("i1", UndoStatus.UNKNOWN)
     on.undo("i1", UndoStatus.FAILED, attempt=1, retryable=False)
     on.undo("cart", UndoStatus.STARTED)
@@ -601,7 +601,7 @@ def test_a_call_between_two_attempts_of_its_covering_undo_is_in_doubt_if_the_fir
 
 def test_a_call_that_began_after_its_covering_undo_is_undone_alone() -> None:
     on = ledger()
-    turned_twice(on)
+    rolled_back_twice(on)
     on.undone("cart")
     did(on, "i2", ["cart-1"], contract=contract_of("item"))
     assert (commanded(on)[-1], on.incidents()) == (["i2"], {})
@@ -852,15 +852,17 @@ def test_a_booking_is_not_closed_by_a_failed_send_of_a_cancellation(*, refused_f
     assert all("b1" not in run for run in commanded(on))
 
 
-@pytest.mark.parametrize("turned_first", [False, True])
-def test_an_operator_decides_on_a_booking_that_only_one_send_of_a_cancellation_named(*, turned_first: bool) -> None:
+@pytest.mark.parametrize("rolled_back_first", [False, True])
+def test_an_operator_decides_on_a_booking_that_only_one_send_of_a_cancellation_named(
+    *, rolled_back_first: bool
+) -> None:
     """Under one key the remote may have answered the second send with what it did for the first."""
     on = ledger()
     on.start()
     begin(on, "c1", ["bk-0"], contract=CANCEL)
     on.ended("c1", StepStatus.UNKNOWN)
     book(on, "b1", "bk-1")
-    if turned_first:
+    if rolled_back_first:
         fail(on)
     on.sent.clear()  # what was commanded until here is released by the send that follows
     begin(on, "c1", ["bk-1"], contract=CANCEL, attempt="q1")
@@ -1046,4 +1048,4 @@ def test_planning_an_event_costs_the_same_among_two_thousand_steps(shape: str) -
 
     small, large = cost(150), cost(2_000)
     print(f"{small:g} calls, {large:g}")
-    assert large < 4 * small + 100, (small, large)  # apart, all that is under way is looked at once a fact
+    assert large < 4 * small + 100, (small, large)  # apart, all that is under way is looked at once an event

@@ -27,10 +27,10 @@ class SignedLedger(Ledger):
     def take_over(self, keys, *, rebuild=False):
         """Replace the processor with one that has these keys."""
         self.checkpoint()
-        self.reported, done = [], -1 if rebuild else self.partition.folded_to
+        self.reported, done = [], -1 if rebuild else self.partition.applied_to
         self.changelog = {} if rebuild else self.changelog
         self.partition = ScreenedPartition(
-            0, self.terms, keys.keyring.screen, lambda *arguments: self.reported.append(arguments)
+            0, self.config, keys.keyring.screen, lambda *arguments: self.reported.append(arguments)
         )
         for key, value in self.changelog.items():
             self.partition.restore(key, value)
@@ -98,7 +98,7 @@ def test_a_copy_has_no_effect_even_on_the_next_owner(ledger, keys):
 def test_a_replay_ignores_what_the_partition_ignored(ledger, keys):
     ledger.append(ROLLBACK)
     for _ in range(2):
-        ledger.now_ms += 2 * ledger.terms.grace_ms
+        ledger.now_ms += 2 * ledger.config.grace_ms
         ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED))
     assert not any(key.startswith(b"w\x00") for key in ledger.state())  # evicted
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, workflow_offset=0))
@@ -118,7 +118,7 @@ def test_a_rebuild_after_a_rotation_gives_the_same_state(ledger, tmp_path):
     keys.add("second", ledger.end())
     ledger.append(keys.sign(replace(RETRY, decision=Decision.MARK_UNDONE), ledger.now_ms))
     ledger.append(keys.sign(replace(RETRY, decision=Decision.ACCEPT_LOSS), ledger.now_ms, name="second"))
-    assert (len(ledger.commanded()), ledger.echoes()[-1]) == (2, "CLOSED_WITH_LOSS")
+    assert (len(ledger.commanded()), ledger.published_phases()[-1]) == (2, "CLOSED_WITH_LOSS")
     live = ledger.state()
     ledger.take_over(keys, rebuild=True)
     assert ledger.state() == live

@@ -8,27 +8,27 @@ from amends.processors.model.config import PartitionConfig
 from amends.schemas.facts import Party, WorkflowEvent, WorkflowStatus
 
 GRACE_MS = 60_000
-TERMS = PartitionConfig(grace_ms=GRACE_MS)
+CONFIG = PartitionConfig(grace_ms=GRACE_MS)
 PAY = contract_of("pay")
 
 
 def succeeded(ledger: Ledger | None = None, step: str = "pay") -> Ledger:
-    ledger = ledger or Ledger(TERMS)
+    ledger = ledger or Ledger(CONFIG)
     start = ledger.start()
     ledger.did(step, PAY, workflow_offset=start)
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=start))
     return ledger
 
 
-def other_fact(ledger: Ledger) -> None:
-    """A fact of somebody else: it is the ledger's time that passes."""
+def other_event(ledger: Ledger) -> None:
+    """An event of somebody else: it is the ledger's time that passes."""
     ledger.append(WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=10 * GRACE_MS))
 
 
 def forgotten(ledger: Ledger | None = None) -> Ledger:
     ledger = succeeded(ledger)
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     return ledger
 
 

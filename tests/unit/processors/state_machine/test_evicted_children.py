@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.parent_child_builders import GRACE_MS, TERMS, parent_with_child, time_passes
+from tests.support.parent_child_builders import CONFIG, GRACE_MS, parent_with_child, time_passes
 from tests.support.parent_child_cluster import BOOK, PAY, SHIP, TOPICS, ParentChildCluster
 
 from amends.processors.engines.in_memory.engine import StoredRecord
@@ -16,7 +16,7 @@ from amends.processors.state_machine.decode import ORIGINAL_OFFSET_HEADER
 from amends.processors.state_machine.partition import Partition
 from amends.processors.transitions.child_side import ANNOUNCED_MAX, CLOCKS_MS
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import Decision, Party, Resolution, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import decode, encode
 
@@ -26,7 +26,7 @@ LONG_MS = 3 * CLOCKS_MS
 """A grace so long that who does so does not meet the life that refused the child."""
 
 
-def born_turned_and_forgotten() -> ParentChildCluster:
+def started_rolled_back_and_forgotten() -> ParentChildCluster:
     """A child that began when its parent had asked for its undoing and closed; all of that is forgotten."""
     made = ParentChildCluster(PartitionConfig(grace_ms=SHORT_MS))
     made.start("p")
@@ -55,7 +55,7 @@ def test_a_repeated_start_of_an_evicted_child_does_not_hide_it_from_its_parent()
     made, _ = parent_with_child()
     time_passes(made, GRACE_MS + 1)
     assert made.held("d") is None
-    made.add(made.facts("d")[0])
+    made.add(made.events("d")[0])
     made.settle()
     made.failed("p")
     made.settle()
@@ -66,7 +66,7 @@ def test_a_repeated_start_of_an_evicted_child_does_not_hide_it_from_its_parent()
 def test_a_parents_request_is_kept_while_an_event_from_its_grace_period_waits() -> None:
     """Seen by the simulation (seed 20020027): a processor that came late looked for the child twice, forgot in between
     that it had been asked for, and the child began as if nobody had."""
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     away = made.partition_of("d")
     made.start("p")
     made.failed("p")
@@ -80,13 +80,13 @@ def test_a_parents_request_is_kept_while_an_event_from_its_grace_period_waits() 
     made.settle()
     records = made.broker.read(TOPICS.workflows, made.partition_of("d"))
     told = [decode(record.value) for record in records if record.key == b"d" and record.value is not None]
-    assert [(e.phase.value, e.answers_offset) for e in told if isinstance(e, WorkflowEcho)] == [("COMPENSATED", asked)]
+    assert [(e.phase.value, e.answers_offset) for e in told if isinstance(e, StatusRecord)] == [("COMPENSATED", asked)]
     assert made.held("d") is None
 
 
 def test_a_child_started_long_after_its_announcement_is_rolled_back() -> None:
     """Seen by the simulation (seed 999): what its parent asked meanwhile may be forgotten."""
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     announced = made.announce("p", "d")
     made.failed("p")
@@ -94,15 +94,15 @@ def test_a_child_started_long_after_its_announcement_is_rolled_back() -> None:
     time_passes(made, GRACE_MS + 1)
     asked = made.start("d", parent="p", announced=announced)
     made.settle()
-    echo = made.echo("d")
-    assert (echo.phase.value, echo.answers_offset) == ("COMPENSATED", asked)
+    status = made.status("d")
+    assert (status.phase.value, status.answers_offset) == ("COMPENSATED", asked)
     made.did("d", "ship", SHIP)  # an agent that did not look
     made.settle()
     assert (made.undone, made.phase("d")) == (["ship"], "COMPENSATED")
 
 
 def test_a_child_resumed_long_after_its_announcement_is_rolled_back() -> None:
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.child("p", "d")
     made.did("d", "ship", SHIP)
@@ -122,8 +122,8 @@ def test_a_child_resumed_long_after_its_announcement_is_rolled_back() -> None:
 @pytest.mark.parametrize("is_asked", [False, True])
 def test_a_resume_that_is_redriven_after_a_later_one_starts_no_rollback(is_asked: bool) -> None:
     """Found by review: nobody could read it at the time; written anew, it was late, or met what its parent had asked
-    of it, and turned the child that another process went on with."""
-    made = ParentChildCluster(TERMS)
+    of it, and rolled back the child that another process went on with."""
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.child("p", "d")
     begun = made.starts["d"]
@@ -139,7 +139,7 @@ def test_a_resume_that_is_redriven_after_a_later_one_starts_no_rollback(is_asked
     last = made.announce("p", "d", epoch=int(is_asked))
     made.start("d", parent="p", announced=last, resumes=True)
     made.settle()
-    resume = made.facts("d")[-1]
+    resume = made.events("d")[-1]
     assert isinstance(resume, WorkflowEvent)
     again = replace(
         resume,
@@ -158,14 +158,14 @@ def test_a_resume_that_is_redriven_after_a_later_one_starts_no_rollback(is_asked
 
 
 def test_a_repeat_of_a_resume_that_is_no_longer_remembered_starts_no_rollback() -> None:
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.child("p", "d")
     for _ in range(ANNOUNCED_MAX + 1):
         made.start("d", parent="p", announced=made.announce("p", "d"), resumes=True)
     made.settle()
     time_passes(made, GRACE_MS + 1)
-    repeated = made.facts("d")[1]
+    repeated = made.events("d")[1]
     made.add(repeated)
     made.settle()
     held = made.held("d")
@@ -176,12 +176,12 @@ def test_a_repeat_of_a_resume_that_is_no_longer_remembered_starts_no_rollback() 
 
 
 def test_a_repeated_start_of_a_long_lived_child_starts_no_rollback() -> None:
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.child("p", "d")
     made.settle()
     time_passes(made, GRACE_MS + 1)
-    made.add(made.facts("d")[0])
+    made.add(made.events("d")[0])
     made.settle()
     assert made.phase("d") == "RUNNING"
 
@@ -192,7 +192,7 @@ def test_a_repeated_start_of_an_evicted_child_is_not_taken_for_the_next_one() ->
     time_passes(made, GRACE_MS + 1)
     second = made.announce("p", "d")
     made.start("d", parent="p", announced=second)
-    made.add(made.facts("d")[0])
+    made.add(made.events("d")[0])
     made.did("d", "pack", SHIP)
     made.settle()
     made.failed("p")
@@ -202,7 +202,7 @@ def test_a_repeated_start_of_an_evicted_child_is_not_taken_for_the_next_one() ->
 
 
 def test_a_child_rolled_back_at_its_start_is_rolled_back_again_when_a_late_event_replays_it() -> None:
-    made = born_turned_and_forgotten()
+    made = started_rolled_back_and_forgotten()
     made.did("d", "ship", SHIP)
     made.settle()
     assert (made.undone, made.phase("d")) == (["ship"], "COMPENSATED")
@@ -211,7 +211,7 @@ def test_a_child_rolled_back_at_its_start_is_rolled_back_again_when_a_late_event
 def test_a_new_run_of_a_parent_revives_no_child_of_the_previous_run() -> None:
     """Seen by the simulation (seed 301479): looked for on the ledger, the child of the first life, of which nothing was
     left, came up RUNNING, and the second life's child resumed it."""
-    made = born_turned_and_forgotten()
+    made = started_rolled_back_and_forgotten()
     made.start("p")
     made.did("p", "book", BOOK)
     announced = made.announce("p", "d")
@@ -248,7 +248,7 @@ def test_an_evicted_child_answers_a_repeated_request_with_its_closing_status() -
 def test_a_rejected_start_hides_no_child_that_began_soon_after_it() -> None:
     """Found by review: read from where the parent announced the child, the STARTED that an earlier life had refused
     began an instance, and the child's own start resumed that."""
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.child("p", "d")
     made.succeeded("d")
@@ -278,7 +278,7 @@ def test_a_rejected_start_hides_no_child_that_a_replay_searches_for() -> None:
     made.settle()
     made.now_ms += LONG_MS - 20_000
     made.start("d", parent="p", announced=made.announce("p", "d"))  # refused: told once more
-    made.add(made.facts("d")[-1])
+    made.add(made.events("d")[-1])
     made.settle()
     made.now_ms += 40_000
     begun = shipped(made)
@@ -296,7 +296,7 @@ def test_a_rejected_start_hides_no_child_that_a_replay_searches_for() -> None:
 def test_evicted_children_are_replayed_together() -> None:
     """Found by review: each was read for alone once more from where it was announced, a hundred passes for a hundred,
     and whoever was wanted meanwhile waited for all of them."""
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     children = [id for id in (f"child-{n}" for n in range(40)) if made.partition_of(id) == 1]
     for child in children:
@@ -308,7 +308,7 @@ def test_evicted_children_are_replayed_together() -> None:
     for child in children:
         made.report(child, WorkflowStatus.ROLLBACK_REQUESTED, writer=Party.PERSON, by="ann", reason="wrong")
     ledger = made.broker.read(TOPICS.ledger, 1)
-    partition = Partition(1, TERMS)
+    partition = Partition(1, CONFIG)
     for record in ledger:
         partition.apply_record(record)
         partition.outputs(record.appended_at_ms)
@@ -319,16 +319,16 @@ def test_evicted_children_are_replayed_together() -> None:
     ]
 
 
-def folded(ledger: list[StoredRecord], *, reads_at: int, dies_at: int = -1) -> Partition:
-    """Return what is made of a ledger partition whose stretches are read once all up to `reads_at` is folded, by one
+def applied(ledger: list[StoredRecord], *, reads_at: int, dies_at: int = -1) -> Partition:
+    """Return what is made of a ledger partition whose stretches are read once all up to `reads_at` is applied, by one
     that takes over from another at `dies_at`."""
-    partition = Partition(1, TERMS)
+    partition = Partition(1, CONFIG)
     kept: list[tuple[bytes, bytes | None]] = []
     for record in ledger:
         partition.apply_record(record)
         kept += partition.changes()
         if record.offset == dies_at:
-            partition = Partition(1, TERMS)
+            partition = Partition(1, CONFIG)
             for key, value in kept:
                 partition.restore(key, value)
             partition.restored(record.offset)
@@ -340,14 +340,14 @@ def folded(ledger: list[StoredRecord], *, reads_at: int, dies_at: int = -1) -> P
 
 
 def _read(partition: Partition, ledger: list[StoredRecord]) -> int:
-    """Read the ledger for all that are to be folded again; return in how many passes."""
+    """Read the ledger for all that are to be replayed; return in how many passes."""
     passes = 0
-    while (stretch := partition.refolding()) is not None:
+    while (stretch := partition.next_replay()) is not None:
         stretch.located(0)
         stretch.begins_at(0)
         for record in ledger[stretch.from_offset : stretch.to_offset + 1]:
             stretch.take(record)
-        partition.refolded(stretch)
+        partition.finish_replay(stretch)
         passes += 1
     return passes
 
@@ -356,8 +356,8 @@ def _read(partition: Partition, ledger: list[StoredRecord]) -> int:
 @pytest.mark.parametrize("begins", [False, True])
 def test_a_child_that_starts_during_the_search_for_it_is_rolled_back_from_its_start(begins: bool) -> None:
     """Seen by the simulation (seeds 1001156, 1003162, 1025103): asked for under its second announcement, it was resumed
-    under that while the ledger was read for it, and was turned when that was read; what it did meanwhile counted."""
-    made = ParentChildCluster(TERMS)
+    under that while the ledger was read for it, and rolled back when that was read; what it did meanwhile counted."""
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     first = made.announce("p", "d")
     if not begins:
@@ -371,27 +371,27 @@ def test_a_child_that_starts_during_the_search_for_it_is_rolled_back_from_its_st
         made.did("d", step_id, PAY)
         made.failed("d")
     ledger = made.broker.read(TOPICS.ledger, made.partition_of("d"))
-    at_once = folded(ledger, reads_at=0)
+    at_once = applied(ledger, reads_at=0)
     told = at_once.workflow("d")
     assert told is not None
     assert told.header.epoch == 1
     for reads_at in range(len(ledger)):
         for dies_at in range(-1, len(ledger)):
-            held = folded(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
+            held = applied(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
             assert held is not None
             assert (held.header, held.steps) == (told.header, told.steps), (reads_at, dies_at)
 
 
 def test_a_repeated_start_does_not_duplicate_the_parents_request() -> None:
     """Seen by the simulation (seed 441049): each STARTED of a child added the request that it was born under."""
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     announced = made.announce("p", "d")
     made.failed("p")
     made.settle()
     made.start("d", parent="p", announced=announced)
     made.settle()
-    begun = made.facts("d")[-1]
+    begun = made.events("d")[-1]
     for again in (made.requests("d")[-1], begun):
         made.add(again)
         made.settle()
@@ -403,9 +403,9 @@ def test_a_repeated_start_does_not_duplicate_the_parents_request() -> None:
 
 @pytest.mark.parametrize("second_life", [False, True])
 def test_a_request_for_a_child_in_memory_does_not_wait_for_the_search_for_another(second_life: bool) -> None:
-    """Seen by the simulation (seeds 1188720, 1201662, 1202778, 1222522): it waited, the child's own facts did not, and
-    behind those it was taken for known: the child was turned by a later repeat, or never."""
-    made = ParentChildCluster(TERMS)
+    """Seen by the simulation (seeds 1188720, 1201662, 1202778, 1222522): it waited, the child's own events did not, and
+    behind those it was taken for known: the child was rolled back by a later repeat, or never."""
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     announced = made.announce("p", "d")
     made.start("d", parent="p", announced=announced)
@@ -420,12 +420,12 @@ def test_a_request_for_a_child_in_memory_does_not_wait_for_the_search_for_anothe
     if second_life:
         made.start("d", parent="p", announced=never_begun, resumes=True)
     ledger = made.broker.read(TOPICS.ledger, made.partition_of("d"))
-    told = folded(ledger, reads_at=0).workflow("d")
+    told = applied(ledger, reads_at=0).workflow("d")
     assert told is not None
     assert told.header.phase is Phase.TURNED
     for reads_at in range(len(ledger)):
         for dies_at in range(-1, len(ledger)):
-            held = folded(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
+            held = applied(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
             assert held is not None
             assert (held.header, held.steps) == (told.header, told.steps), (reads_at, dies_at)
 
@@ -435,8 +435,8 @@ def test_a_request_for_a_child_in_memory_does_not_wait_for_the_search_for_anothe
 @pytest.mark.parametrize("resumed", [(1,), (2,), (3,), (1, 2), (0, 3), (3, 1)], ids=str)
 def test_a_waiting_request_is_not_overtaken_by_the_childs_resume(resumed: tuple[int, ...], asked_again: bool) -> None:
     """Seen by the simulation (seed 108093511): it waited behind another request, the child was resumed under its
-    announcement meanwhile, and it was taken for known: the child was turned by a later repeat."""
-    made = ParentChildCluster(TERMS)
+    announcement meanwhile, and it was taken for known: the child was rolled back by a later repeat."""
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     made.child("p", "d")
     made.did("d", "ship", SHIP)
@@ -455,13 +455,13 @@ def test_a_waiting_request_is_not_overtaken_by_the_childs_resume(resumed: tuple[
     if asked_again:
         made.add(made.requests("d")[-1])
     ledger = made.broker.read(TOPICS.ledger, made.partition_of("d"))
-    told = folded(ledger, reads_at=0).workflow("d")
+    told = applied(ledger, reads_at=0).workflow("d")
     assert told is not None
     assert told.header.phase is Phase.TURNED
     expected = whenever_asked(told.header), told.steps
     for reads_at in range(len(ledger)):
         for dies_at in (-1, *range(reads_at % 4, len(ledger), 4)):  # each offset, with every fourth time of reading
-            held = folded(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
+            held = applied(ledger, reads_at=reads_at, dies_at=dies_at).workflow("d")
             assert held is not None
             assert (whenever_asked(held.header), held.steps) == expected, (reads_at, dies_at)
 

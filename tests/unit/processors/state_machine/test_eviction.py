@@ -7,11 +7,11 @@ import dataclasses
 import pytest
 from tests.support.partition_ledger import LEASE_MS, Entry, Ledger
 from tests.unit.processors.state_machine.eviction_builders import (
+    CONFIG,
     GRACE_MS,
     PAY,
-    TERMS,
     forgotten,
-    other_fact,
+    other_event,
     rolled_back,
     succeeded,
 )
@@ -22,7 +22,7 @@ from amends.processors.model.state.header import Header
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store import changelog
 from amends.processors.store.pending_replay import PendingReplay
-from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord, UndoCommand
 from amends.schemas.facts import StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
 
@@ -38,8 +38,8 @@ def test_a_start_within_the_grace_period_gets_the_status_of_the_existing_workflo
     ledger = succeeded()
     ledger.now_ms += GRACE_MS
     asked = ledger.start()
-    echo = ledger.of(WorkflowEcho)[-1]
-    assert (echo.workflow_offset, echo.answers_offset, echo.phase) == (0, asked, "SUCCEEDED")
+    status = ledger.of(StatusRecord)[-1]
+    assert (status.workflow_offset, status.answers_offset, status.phase) == (0, asked, "SUCCEEDED")
 
 
 @pytest.mark.parametrize("dropped", [False, True])
@@ -47,12 +47,12 @@ def test_a_start_after_the_grace_period_begins_a_new_run(dropped: bool) -> None:
     ledger = succeeded()
     ledger.now_ms += GRACE_MS + 1
     if dropped:
-        other_fact(ledger)
+        other_event(ledger)
         assert ledger.partition.workflow("w") is None
     start = ledger.start()
     assert (ledger.workflow.header.started_offset, ledger.phase, ledger.workflow.steps) == (start, "RUNNING", [])
-    echo = ledger.of(WorkflowEcho)[-1]
-    assert (echo.workflow_offset, echo.phase) == (start, "RUNNING")
+    status = ledger.of(StatusRecord)[-1]
+    assert (status.workflow_offset, status.phase) == (start, "RUNNING")
 
 
 def test_an_event_belongs_to_the_run_that_it_names() -> None:
@@ -81,7 +81,7 @@ def test_the_grace_period_is_the_same_whether_or_not_the_state_was_evicted() -> 
     held, dropped = succeeded(), succeeded()
     for ledger in (held, dropped):
         ledger.now_ms += GRACE_MS + 1
-    other_fact(dropped)
+    other_event(dropped)
     for ledger in (held, dropped):
         ledger.ended("late", StepStatus.UNKNOWN)
         ledger.start()
@@ -97,7 +97,7 @@ def test_the_status_record_of_an_id_is_that_of_its_newest_run() -> None:
     ledger.append(rolled_back(0))
     ledger.undo("pay", UndoStatus.STARTED, workflow_offset=0)
     ledger.undo("pay", UndoStatus.UNDONE, workflow_offset=0)
-    assert ledger.of(WorkflowEcho)[-1].workflow_offset == second
+    assert ledger.of(StatusRecord)[-1].workflow_offset == second
 
 
 # --- forgetting -------------------------------------------------------------------------------------------------------
@@ -108,7 +108,7 @@ def test_a_closed_workflow_is_evicted_with_tombstones_after_its_grace_period() -
     ledger.checkpoint()
     assert [key for key in ledger.changelog if key.startswith(b"w")]
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     ledger.checkpoint()
     assert [key for key in ledger.changelog if key.startswith(b"w")] == []
     assert ledger.partition.held() == 1
@@ -121,15 +121,15 @@ def test_a_workflow_with_an_open_incident_is_not_evicted() -> None:
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.FAILED, workflow_offset=0))
     assert ledger.incidents() == {"failed_after_success": "OPEN"}
     ledger.now_ms += 10 * GRACE_MS
-    other_fact(ledger)
+    other_event(ledger)
     assert ledger.partition.workflow("w") is not None
 
 
 def test_an_open_workflow_is_not_evicted() -> None:
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     ledger.start(lease_ms=100 * GRACE_MS)
     ledger.now_ms += 10 * GRACE_MS
-    other_fact(ledger)
+    other_event(ledger)
     assert ledger.phase == "RUNNING"
 
 
@@ -137,7 +137,7 @@ def test_restored_workflows_are_evicted_too() -> None:
     ledger = succeeded()
     ledger.crash()
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     ledger.checkpoint()
     assert [key for key in ledger.changelog if key.startswith(b"w")] == []
 
@@ -163,14 +163,14 @@ def test_memory_stays_flat_over_ten_thousand_events() -> None:
     partition, most, kept = Partition(0, PartitionConfig(grace_ms=1_000)), 0, set[bytes]()
     for number in range(5_000):
         name, start, at_ms = f"w{number}", 2 * number, 1_000_000 + 10 * number
-        for offset, fact in enumerate(
+        for offset, event in enumerate(
             (
                 WorkflowEvent(name, 0, WorkflowStatus.STARTED),
                 WorkflowEvent(name, 0, WorkflowStatus.SUCCEEDED, workflow_offset=start),
             ),
             start,
         ):
-            partition.apply_record(Entry(offset, at_ms, name.encode(), encode(fact)))
+            partition.apply_record(Entry(offset, at_ms, name.encode(), encode(event)))
         if number % 50 == 0:
             partition.outputs(at_ms)
             for key, value in partition.changes():
@@ -179,7 +179,7 @@ def test_memory_stays_flat_over_ten_thousand_events() -> None:
     assert most <= 2 * 50 + 101
 
 
-# --- folding again ----------------------------------------------------------------------------------------------------
+# --- replaying --------------------------------------------------------------------------------------------------------
 
 
 def test_an_operator_can_undo_an_evicted_success() -> None:
@@ -190,9 +190,9 @@ def test_an_operator_can_undo_an_evicted_success() -> None:
     ledger.undo("pay", UndoStatus.STARTED, workflow_offset=0)
     ledger.undo("pay", UndoStatus.UNDONE, workflow_offset=0)
     assert ledger.phase == "COMPENSATED"
-    assert ledger.of(WorkflowEcho)[-1].phase == "COMPENSATED"
+    assert ledger.of(StatusRecord)[-1].phase == "COMPENSATED"
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     assert ledger.partition.workflow("w") is None
 
 
@@ -200,20 +200,20 @@ def test_replayed_state_equals_the_evicted_state() -> None:
     ledger = succeeded()
     before = content(ledger.workflow)
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     duplicate = StepEvent("w", "pay", "p1", 0, StepStatus.SUCCEEDED, "pay", workflow_offset=0)
     offset = ledger.append(duplicate)
     assert ledger.incidents() == {}
     # Known again, and forgotten again at once: nothing of it is open.
     assert ledger.partition.workflow("w") is None
     ledger.crash()
-    ledger.refolds = False
+    ledger.replays = False
     ledger.append(duplicate)
-    stretch = ledger.partition.refolding()
+    stretch = ledger.partition.next_replay()
     assert stretch is not None
     for entry in ledger.entries[: offset + 2]:
         stretch.take(entry)
-    ledger.partition.refolded(stretch)
+    ledger.partition.finish_replay(stretch)
     again = content(ledger.workflow)
     assert dataclasses.replace(again[0], applied_to=before[0].applied_to) == before[0]
     assert again[1] == before[1]
@@ -221,7 +221,7 @@ def test_replayed_state_equals_the_evicted_state() -> None:
 
 def test_events_that_arrive_during_a_replay_wait_and_keep_their_order() -> None:
     ledger = forgotten()
-    ledger.refolds = False
+    ledger.replays = False
     ledger.append(rolled_back(0))
     ledger.undo("pay", UndoStatus.STARTED, workflow_offset=0)
     ledger.undo("pay", UndoStatus.UNDONE, workflow_offset=0)
@@ -230,7 +230,7 @@ def test_events_that_arrive_during_a_replay_wait_and_keep_their_order() -> None:
     assert found is not None, "the fold goes on with other keys"
     assert found.header.started_offset == start
     assert ledger.partition.workflow("w") is None
-    ledger.refolds = True
+    ledger.replays = True
     ledger.look()
     assert ledger.phase == "COMPENSATED"
 
@@ -239,35 +239,35 @@ def test_events_that_arrive_during_a_replay_wait_and_keep_their_order() -> None:
 def test_a_new_owner_restarts_an_unfinished_replay(checkpoint: bool) -> None:
     ledger = forgotten()
     ledger.checkpoint()
-    ledger._committed = ledger.partition.folded_to
-    ledger.refolds = False
+    ledger._committed = ledger.partition.applied_to
+    ledger.replays = False
     ledger.append(rolled_back(0))
     ledger.undo("pay", UndoStatus.STARTED, workflow_offset=0)
     second = ledger.start()
     ledger.crash(checkpoint=checkpoint)
     ledger.undo("pay", UndoStatus.UNDONE, workflow_offset=0)
-    ledger.refolds = True
+    ledger.replays = True
     ledger.look()
     # The STARTED came while the first was being undone: a refusal to be, and no instance.
     assert (ledger.workflow.header.started_offset, ledger.phase) == (0, "COMPENSATED")
-    assert ledger.of(WorkflowEcho)[-1].answers_offset == second
+    assert ledger.of(StatusRecord)[-1].answers_offset == second
 
 
 @pytest.mark.parametrize("checkpoint", [False, True])
 def test_a_run_that_begins_while_an_older_one_is_replayed_is_not_lost(checkpoint: bool) -> None:
     ledger = forgotten()
     ledger.checkpoint()
-    ledger._committed = ledger.partition.folded_to
-    ledger.refolds = False
+    ledger._committed = ledger.partition.applied_to
+    ledger.replays = False
     ledger.append(StepEvent("w", "pay", "p1", 0, StepStatus.SUCCEEDED, "pay", workflow_offset=0))
     second = ledger.start()
     ledger.did("stock", PAY, workflow_offset=second)
     ledger.crash(checkpoint=checkpoint)
-    ledger.refolds = True
+    ledger.replays = True
     ledger.look()
     assert (ledger.workflow.header.started_offset, ledger.phase) == (second, "RUNNING")
     assert [step.step_id for step in ledger.workflow.steps] == ["stock"]
-    assert ledger.of(WorkflowEcho)[-1].workflow_offset == second
+    assert ledger.of(StatusRecord)[-1].workflow_offset == second
 
 
 def test_two_evicted_runs_of_one_id_are_replayed_one_after_the_other() -> None:
@@ -276,13 +276,13 @@ def test_two_evicted_runs_of_one_id_are_replayed_one_after_the_other() -> None:
     ledger.did("stock", PAY, workflow_offset=second)
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=second))
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     assert ledger.partition.workflow("w") is None
-    ledger.refolds = False
+    ledger.replays = False
     ledger.append(rolled_back(second))
     ledger.append(rolled_back(0))
     ledger.crash()
-    ledger.refolds = True
+    ledger.replays = True
     ledger.look()
     assert sorted(e.step_id for c in ledger.of(UndoCommand) for e in c.entries) == ["pay", "stock"]
 
@@ -308,7 +308,7 @@ def test_an_event_that_names_a_wrong_start_offset_is_an_orphan_and_creates_no_wo
 
 
 def test_a_timeout_rejected_because_of_an_idle_gap_stays_rejected_in_a_replay() -> None:
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     start = ledger.start()
     ledger.did("pay", PAY, workflow_offset=start)
     ledger.now_ms += LEASE_MS * 2  # an outage: nobody wrote
@@ -316,10 +316,10 @@ def test_a_timeout_rejected_because_of_an_idle_gap_stays_rejected_in_a_replay() 
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=start))
     assert ledger.phase == "SUCCEEDED"
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     ledger.append(StepEvent("w", "pay", "p1", 0, StepStatus.SUCCEEDED, "pay", workflow_offset=0))
     assert ledger.commanded() == []
-    assert ledger.echoes()[-1] == "SUCCEEDED"
+    assert ledger.published_phases()[-1] == "SUCCEEDED"
 
 
 # --- state of 0.1.0 ---------------------------------------------------------------------------------------------------
@@ -332,23 +332,23 @@ def test_state_from_0_1_0_is_restored_and_evicted_on_time() -> None:
     key = changelog.header_key(b"w", 0)
     ledger.changelog[b"w"] = ledger.changelog.pop(key)
     ledger.changelog[changelog.step_key(b"w", 0)] = ledger.changelog.pop(changelog.step_key(key, 0))
-    ledger._committed = ledger.partition.folded_to
+    ledger._committed = ledger.partition.applied_to
     ledger.crash(checkpoint=False)
     assert [step.step_id for step in ledger.workflow.steps] == ["pay"]
     ledger.append(StepEvent("w", "late", "p1", 0, StepStatus.FAILED, "late", workflow_offset=0))
     ledger.crash()
     assert [step.step_id for step in ledger.workflow.steps] == ["pay", "late"]
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     ledger.checkpoint()
     assert [key for key in ledger.changelog if key.startswith(b"w")] == []
 
 
 def test_a_new_owner_rewrites_a_pending_replay_in_its_first_checkpoint() -> None:
     """No offset shows a replay's progress, so another owner's progress must not be mixed with it."""
-    key, partition = changelog.header_key(b"w", 3), Partition(0, TERMS)
-    parked = changelog.encode_pending_replay(PendingReplay(3, 9))
-    partition.restore(key, parked)
+    key, partition = changelog.header_key(b"w", 3), Partition(0, CONFIG)
+    pending = changelog.encode_pending_replay(PendingReplay(3, 9))
+    partition.restore(key, pending)
     partition.restored(9)
-    assert (key, parked) in partition.changes()
+    assert (key, pending) in partition.changes()
     assert partition.changes() == []

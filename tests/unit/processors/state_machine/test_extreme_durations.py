@@ -5,10 +5,10 @@ from dataclasses import fields, replace
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
 
-from amends.schemas.commands import UndoCommand, WorkflowEcho
+from amends.schemas.commands import StatusRecord, UndoCommand
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import (
-    ApprovalTerms,
+    RequestedApproval,
     StepEvent,
     StepStatus,
     UndoEvent,
@@ -37,11 +37,11 @@ def step(status, contract=CONTRACT, **more):
 def test_an_approval_request_that_never_expires_is_published():
     ledger = Ledger()
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=LONGEST, deadline_ms=LONGEST))
-    ledger.append(step(StepStatus.REQUESTED, approval=ApprovalTerms("digest", "ann", LONGEST)))
+    ledger.append(step(StepStatus.REQUESTED, approval=RequestedApproval("digest", "ann", LONGEST)))
     ledger.checkpoint()
     ledger.wait(60_000, step_ms=5_000)
     assert ledger.incidents() == {"approval": "OPEN"}
-    assert ledger.of(WorkflowEcho)[-1].approvals[0].until_ms > ledger.now_ms
+    assert ledger.of(StatusRecord)[-1].approvals[0].until_ms > ledger.now_ms
 
 
 @pytest.mark.parametrize(("part", "name"), DURATIONS)

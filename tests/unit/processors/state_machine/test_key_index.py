@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from tests.support.parent_child_builders import GRACE_MS, TERMS, time_passes
+from tests.support.parent_child_builders import CONFIG, GRACE_MS, time_passes
 from tests.support.parent_child_cluster import BOOK, SHIP, ParentChildCluster
 from tests.support.partition_ledger import Entry
 
@@ -61,7 +61,7 @@ class EvictedTrees(ParentChildCluster):
     """One partition with parents and their children, which have succeeded and are followed by much other work."""
 
     def __init__(self):
-        super().__init__(TERMS, partitions=1)
+        super().__init__(CONFIG, partitions=1)
         self._others = count()
         for number in range(FAMILIES):
             parent, child = f"parent-{number}", f"child-{number}"

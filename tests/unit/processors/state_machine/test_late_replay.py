@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 from tests.support.partition_ledger import Entry, Ledger
 from tests.unit.processors.state_machine.eviction_builders import (
+    CONFIG,
     GRACE_MS,
     PAY,
-    TERMS,
     forgotten,
-    other_fact,
+    other_event,
     rolled_back,
     succeeded,
 )
@@ -22,7 +22,7 @@ from amends.processors.state_machine.routing import is_past_grace
 from amends.processors.store import pending_replay
 from amends.schemas.attributes.calls import FENCE
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET, SINCE_MS
-from amends.schemas.commands import Incident, UndoCommand, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord, UndoCommand
 from amends.schemas.facts import Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 
 
@@ -33,12 +33,12 @@ class Passes:
     when: str
 
     def hold(self, ledger: Ledger) -> None:
-        ledger.refolds = self.when == "at once"
+        ledger.replays = self.when == "at once"
 
     def read(self, ledger: Ledger) -> None:
         if self.when == "by the next owner":
             ledger.crash()
-        ledger.refolds = True
+        ledger.replays = True
         ledger.look()
 
 
@@ -60,27 +60,27 @@ def two_forgotten() -> tuple[Ledger, int]:
     return forgotten(ledger), second
 
 
-def echo_of(ledger: Ledger) -> tuple[int, str] | None:
+def status_of(ledger: Ledger) -> tuple[int, str] | None:
     """Return what the compacted topic holds."""
     last = [e for e in ledger.raw if e.topic == "amends.workflows" and e.key == b"w"][-1]
-    echo = [e for e in ledger.of(WorkflowEcho) if e.workflow_id == "w"][-1]
-    return None if last.value is None else (echo.workflow_offset, echo.phase.value)
+    status = [e for e in ledger.of(StatusRecord) if e.workflow_id == "w"][-1]
+    return None if last.value is None else (status.workflow_offset, status.phase.value)
 
 
 def test_a_delayed_start_finds_the_run_of_its_time_although_the_grace_period_has_ended() -> None:
     ledger = forgotten()
-    ledger.refolds = False
+    ledger.replays = False
     ledger.append(late(0))
     second = ledger.start()
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED, workflow_offset=second))
     ledger.crash()
     asked = ledger.start()
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
-    ledger.refolds = True
+    other_event(ledger)
+    ledger.replays = True
     ledger.look()
-    echo = [echo for echo in ledger.of(WorkflowEcho) if echo.workflow_id == "w"][-1]
-    assert (echo.workflow_offset, echo.answers_offset, echo.phase) == (second, asked, "SUCCEEDED")
+    status = [status for status in ledger.of(StatusRecord) if status.workflow_id == "w"][-1]
+    assert (status.workflow_offset, status.answers_offset, status.phase) == (second, asked, "SUCCEEDED")
 
 
 def test_an_event_of_a_later_evicted_run_is_not_lost(passes: Passes) -> None:
@@ -116,7 +116,7 @@ def test_a_rejected_start_that_is_routed_again_begins_no_run(passes: Passes) -> 
     ledger.now_ms += 1
     third = ledger.start()
     passes.read(ledger)
-    assert echo_of(ledger) == (third, "RUNNING")
+    assert status_of(ledger) == (third, "RUNNING")
 
 
 @pytest.mark.parametrize("undone", [False, True])
@@ -129,11 +129,11 @@ def test_a_run_that_is_replayed_second_sees_the_run_that_began_meanwhile(passes:
     if undone:
         ledger.append(rolled_back(second))
     passes.read(ledger)
-    assert echo_of(ledger) == (third, "RUNNING")
+    assert status_of(ledger) == (third, "RUNNING")
 
 
 def test_a_rejected_child_stays_rejected_when_a_waiting_start_supersedes_the_blocking_run(passes: Passes) -> None:
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     first = ledger.start(lease_ms=100 * GRACE_MS)
     ledger.now_ms += 2 * GRACE_MS
     at_ms = ledger.now_ms
@@ -152,7 +152,7 @@ def test_a_rejected_child_stays_rejected_when_a_waiting_start_supersedes_the_blo
     ledger.now_ms += 1
     second = ledger.start()
     passes.read(ledger)
-    assert echo_of(ledger) == (second, "RUNNING")
+    assert status_of(ledger) == (second, "RUNNING")
 
 
 @pytest.mark.parametrize("readable", [True, False])
@@ -188,7 +188,7 @@ def test_an_applied_event_without_a_start_offset_does_not_become_an_orphan_later
 
 
 def test_a_resume_begins_no_run_while_a_wrong_start_offset_is_searched_for(passes: Passes) -> None:
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     start = ledger.start()
     ledger.did("pay", PAY, workflow_offset=start)
     passes.hold(ledger)
@@ -196,7 +196,7 @@ def test_a_resume_begins_no_run_while_a_wrong_start_offset_is_searched_for(passe
     ledger.start(on_existing="resume")
     ledger.append(late(1))
     passes.read(ledger)
-    assert echo_of(ledger) == (start, "RUNNING")
+    assert status_of(ledger) == (start, "RUNNING")
 
 
 def test_an_orphan_event_is_reported_although_the_replay_later_reopens_its_workflow(passes: Passes) -> None:
@@ -214,7 +214,7 @@ def test_a_child_passes_no_fence_while_a_request_that_may_concern_it_waits(
     passes: Passes, asked_for: str, phase: str
 ) -> None:
     """Seen by the simulation (seed 117442914): it was told to go on, and made a call that can't be undone."""
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     of: dict[str, Any] = {"parent_workflow_id": "p", "parent_workflow_offset": 7, "child_started_at_ms": ledger.now_ms}
     started, asks = WorkflowStatus.STARTED, WorkflowStatus.ROLLBACK_REQUESTED
     start = ledger.append(WorkflowEvent("w", 0, started, attributes={CHILD_STARTED_OFFSET: "11"}, **of))
@@ -224,7 +224,7 @@ def test_a_child_passes_no_fence_while_a_request_that_may_concern_it_waits(
     ledger.append(WorkflowEvent("w", 0, started, attributes=resumes, **of))
     call = ledger.started("wire", PAY, workflow_offset=start, attributes={FENCE: "strict"})
     passes.read(ledger)
-    assert {echo.phase.value for echo in ledger.of(WorkflowEcho) if echo.folded_to >= call} == {phase}
+    assert {status.phase.value for status in ledger.of(StatusRecord) if status.folded_to >= call} == {phase}
 
 
 # --- any ledger -------------------------------------------------------------------------------------------------------
@@ -236,7 +236,7 @@ HAPPENS = {"start": 4, "success": 4, "late": 3, "turn": 1, "undone": 1, "stray":
 
 def _lives_of_one_id(chance: Random) -> Ledger:
     """Return a ledger of which every pass was read at once."""
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     starts = [ledger.start(lease_ms=1_000 * GRACE_MS)]
     for what in chance.choices(list(HAPPENS), list(HAPPENS.values()), k=chance.randint(4, 22)):
         named = chance.choice(starts)
@@ -260,13 +260,13 @@ def _lives_of_one_id(chance: Random) -> Ledger:
             case "time":
                 ledger.now_ms += chance.choice((GRACE_MS // 2, GRACE_MS + 1))
             case _:
-                other_fact(ledger)
+                other_event(ledger)
     return ledger
 
 
-def _folded_with_mishaps(entries: list[Entry], chance: Random) -> Ledger:
-    """Fold the same records while passes take their time and owners die."""
-    ledger, stretch = Ledger(TERMS, refolds=False), None
+def _applied_with_mishaps(entries: list[Entry], chance: Random) -> Ledger:
+    """Apply the same records while passes take their time and owners die."""
+    ledger, stretch = Ledger(CONFIG, replays=False), None
     reads, dies = chance.choice((0.0, 0.1, 0.3)), chance.choice((0.0, 0.1, 0.3))
     for entry in entries:
         ledger.now_ms = entry.appended_at_ms
@@ -274,27 +274,27 @@ def _folded_with_mishaps(entries: list[Entry], chance: Random) -> Ledger:
         if chance.random() < dies:
             ledger.crash(checkpoint=chance.random() < 0.7)
             stretch = None
-        stretch = stretch or (ledger.partition.refolding() if chance.random() < 0.5 else None)
+        stretch = stretch or (ledger.partition.next_replay() if chance.random() < 0.5 else None)
         if stretch is not None and (chance.random() < reads or entry is entries[-1]):
             for each in ledger.entries[stretch.from_offset : stretch.to_offset + 1]:
                 stretch.take(each)
-            ledger.partition.refolded(stretch)
+            ledger.partition.finish_replay(stretch)
             stretch = None
-    ledger.refolds = True
+    ledger.replays = True
     ledger.look()
     return ledger
 
 
 def _outcome(ledger: Ledger) -> tuple[object, ...]:
-    """Return all but what is past its grace, which may or may not have been dropped: state, echo and incidents."""
+    """Return all but what is past its grace, which may or may not have been dropped: state, status and incidents."""
     slots, at_ms = ledger.partition._slots, ledger.entries[-1].appended_at_ms
     held = (slots.hot(slot) for slot in slots.of(b"w"))
     state = {w.header.started_offset: (w.header, w.steps) for w in held if not is_past_grace(w, at_ms, GRACE_MS)}
-    echo = echo_of(ledger)
+    status = status_of(ledger)
     incidents = {incident.incident_id: incident.state.value for incident in ledger.of(Incident)}
     return (
         state,
-        echo if echo and echo[0] in state else None,
+        status if status and status[0] in state else None,
         {id for id, record in incidents.items() if record == "OPEN"},
     )
 
@@ -305,4 +305,4 @@ def test_state_depends_only_on_the_ledger_and_not_on_the_timing_of_replays(monke
         chance = Random(seed)
         monkeypatch.setattr(pending_replay, "WAITING_MAX", chance.choice((1_000, 1, 0)))
         at_once = _lives_of_one_id(chance)
-        assert _outcome(_folded_with_mishaps(at_once.entries, chance)) == _outcome(at_once), f"seed {seed}"
+        assert _outcome(_applied_with_mishaps(at_once.entries, chance)) == _outcome(at_once), f"seed {seed}"

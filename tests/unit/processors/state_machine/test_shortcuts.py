@@ -13,7 +13,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.planning.compensation_plan import COMMANDED_MAX
 from amends.schemas.attributes.calls import FENCE, RESOLVE
 from amends.schemas.attributes.workflows import PAUSED
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.data_flow import RULES
@@ -66,7 +66,7 @@ def test_a_quiet_workflow_sends_what_an_examined_one_sends(news, monkeypatch):
     examined = healthy()
     assert not examined.workflow.is_quiet
     NEWS[news](examined)
-    assert len(quiet.of(WorkflowEcho)) > 1
+    assert len(quiet.of(StatusRecord)) > 1
     assert quiet.raw == examined.raw
     assert quiet.partition.next_due_ms() == examined.partition.next_due_ms()
 
@@ -138,8 +138,8 @@ def test_the_rest_of_a_long_workflows_batch_is_repeated_when_due():
     ledger.report(WorkflowStatus.FAILED)
     ledger.undone(f"s{steps - 1}")
     assert len(ledger.commanded()) == 1
-    assert ledger.partition.next_due_ms() == ledger.now_ms + ledger.terms.command_repeat_ms
-    ledger.wait(ledger.terms.command_repeat_ms)
+    assert ledger.partition.next_due_ms() == ledger.now_ms + ledger.config.command_repeat_ms
+    ledger.wait(ledger.config.command_repeat_ms)
     assert [batch[0] for batch in ledger.commanded()[1:]] == [(f"s{steps - 2}", 0, 0)]
 
 

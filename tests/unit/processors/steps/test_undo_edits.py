@@ -206,5 +206,5 @@ def test_an_edit_survives_a_restart_and_a_replay() -> None:
     assert decode_step(encode_step(step)) == step
     ledger.crash()
     assert ledger.step("x") == step
-    ledger.refold()
+    ledger.replay()
     assert ledger.step("x") == step

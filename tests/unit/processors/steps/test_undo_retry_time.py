@@ -21,7 +21,7 @@ def pay(*, within_ms: int | None = WITHIN_MS, backoff_ms: int = 100, **given: ob
     return replace(made, undo=replace(made.undo, retry_within_ms=within_ms, backoff_ms=backoff_ms))
 
 
-def turned(contract: Contract) -> Ledger:
+def rolling_back(contract: Contract) -> Ledger:
     ledger = Ledger()
     ledger.start()
     ledger.did("pay", contract)
@@ -45,7 +45,7 @@ def state(ledger: Ledger) -> UndoState:
 
 @pytest.mark.parametrize("ends", [UndoStatus.FAILED, UndoStatus.UNKNOWN])
 def test_an_undo_is_given_up_on_when_its_time_is_over_however_many_attempts_are_left(ends: UndoStatus) -> None:
-    ledger = turned(pay())
+    ledger = rolling_back(pay())
     ledger.wait(WITHIN_MS * 2)
     assert state(ledger) is UndoState.DUE, "what nobody tried has spent no time"
     first_at_ms = ledger.now_ms
@@ -60,13 +60,13 @@ def test_an_undo_is_given_up_on_when_its_time_is_over_however_many_attempts_are_
 
 
 def test_an_undo_whose_next_try_would_be_after_the_deadline_is_given_up_at_once() -> None:
-    ledger = turned(pay(backoff_ms=WITHIN_MS))
+    ledger = rolling_back(pay(backoff_ms=WITHIN_MS))
     tries(ledger)
     assert state(ledger) is UndoState.DEAD
 
 
 def test_a_waiting_undo_is_given_up_at_the_deadline_and_not_started_afterwards() -> None:
-    ledger = turned(pay())
+    ledger = rolling_back(pay())
     tries(ledger)
     at_ms = ledger.now_ms
     ledger.wait(WITHIN_MS * 2, until=lambda: state(ledger) is UndoState.DEAD)  # no compensator is there
@@ -77,7 +77,7 @@ def test_a_waiting_undo_is_given_up_at_the_deadline_and_not_started_afterwards()
 
 
 def test_an_attempt_under_way_at_the_end_may_still_undo_it() -> None:
-    ledger = turned(pay())
+    ledger = rolling_back(pay())
     tries(ledger)
     ledger.undo("pay", UndoStatus.STARTED, attempt=1, lease_ms=WITHIN_MS * 3)
     ledger.wait(WITHIN_MS * 2)
@@ -87,7 +87,7 @@ def test_an_attempt_under_way_at_the_end_may_still_undo_it() -> None:
 
 
 def test_an_operators_retry_restarts_the_time_limit() -> None:
-    ledger = turned(pay())
+    ledger = rolling_back(pay())
     tries(ledger)
     ledger.wait(WITHIN_MS * 2)
     ledger.resolve("pay", Decision.RETRY, writer=Party.PERSON, version=1)
@@ -102,7 +102,7 @@ def test_an_operators_retry_restarts_the_time_limit() -> None:
 def test_the_time_limit_restarts_after_an_accepted_attempt() -> None:
     contract = pay(verify=True)
     assert contract.undo is not None
-    ledger = turned(replace(contract, undo=replace(contract.undo, accepted_ms=WITHIN_MS * 3)))
+    ledger = rolling_back(replace(contract, undo=replace(contract.undo, accepted_ms=WITHIN_MS * 3)))
     tries(ledger)
     ledger.undo("pay", UndoStatus.STARTED, attempt=1)
     taken = Failure(ACCEPTED, "202")
@@ -117,7 +117,7 @@ def test_the_time_limit_restarts_after_an_accepted_attempt() -> None:
 
 
 def test_the_time_survives_a_crash() -> None:
-    ledger = turned(pay())
+    ledger = rolling_back(pay())
     tries(ledger)
     before = ledger.step("pay")
     ledger.crash()
@@ -127,7 +127,7 @@ def test_the_time_survives_a_crash() -> None:
 
 
 def test_without_a_time_only_attempts_count() -> None:
-    ledger = turned(pay(within_ms=None, undo=Idempotency.NATURAL))
+    ledger = rolling_back(pay(within_ms=None, undo=Idempotency.NATURAL))
     for _ in range(5):
         tries(ledger, UndoStatus.UNKNOWN)
         ledger.wait(WITHIN_MS * 2)
@@ -138,7 +138,7 @@ def test_without_a_time_only_attempts_count() -> None:
 def test_an_operators_retry_waits_for_a_non_idempotent_undo_that_may_still_land(is_taken: bool) -> None:
     contract = contract_of("pay", undo=Idempotency.NEITHER, verify=True, attempts_max=1)
     assert contract.undo is not None
-    ledger = turned(contract)
+    ledger = rolling_back(contract)
     ledger.undo("pay", UndoStatus.STARTED)
     heard = Failure(ACCEPTED if is_taken else "TimeoutError", "")
     ledger.append(UndoEvent("w", "pay", 0, 0, UndoStatus.UNKNOWN, "o", error=heard))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from tests.support.partition_ledger import Ledger
-from tests.unit.processors.state_machine.eviction_builders import GRACE_MS, PAY, TERMS, other_fact, succeeded
+from tests.unit.processors.state_machine.eviction_builders import CONFIG, GRACE_MS, PAY, other_event, succeeded
 
 from amends.processors.model.config import PartitionConfig
 from amends.processors.state_machine import partition
@@ -26,7 +26,7 @@ def with_late_effect(ledger):
 
 def end_grace_period(ledger):
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
 
 
 def test_a_finished_run_is_evicted_whole_without_decoding_its_steps(monkeypatch):
@@ -42,7 +42,7 @@ def test_a_finished_run_is_evicted_whole_without_decoding_its_steps(monkeypatch)
 
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_an_incident_on_a_step_keeps_a_closed_run(fails_over):
-    ledger = with_late_effect(Ledger(TERMS))
+    ledger = with_late_effect(Ledger(CONFIG))
     ledger.checkpoint()
     if fails_over:
         ledger.crash()
@@ -67,7 +67,7 @@ def test_a_finished_run_keeps_no_snapshot_timer():
 
 def test_many_runs_are_evicted_in_portions_without_further_events(monkeypatch):
     monkeypatch.setattr(partition, "EVICTIONS_MAX", 2)
-    ledger = Ledger(TERMS)
+    ledger = Ledger(CONFIG)
     for name in "abcde":
         ledger.append(WorkflowEvent(name, 0, WorkflowStatus.STARTED))
         ledger.append(WorkflowEvent(name, 0, WorkflowStatus.SUCCEEDED))

@@ -21,12 +21,12 @@ KEYS = (b"a", b"b", b"c")
 Record = tuple[bytes, bytes | None, VersionStamp]
 
 
-def mark(folded_to: int, *, era: int = 0, writer: int = 1) -> VersionStamp:
-    return VersionStamp(StateVersion(era, folded_to), writer)
+def mark(applied_to: int, *, rebuilds: int = 0, writer: int = 1) -> VersionStamp:
+    return VersionStamp(StateVersion(rebuilds, applied_to), writer)
 
 
-def seal(folded_to: int, *, era: int = 0, writer: int = 1) -> Record:
-    return (COMMIT_MARKER_KEY, b"", mark(folded_to, era=era, writer=writer))
+def seal(applied_to: int, *, rebuilds: int = 0, writer: int = 1) -> Record:
+    return (COMMIT_MARKER_KEY, b"", mark(applied_to, rebuilds=rebuilds, writer=writer))
 
 
 def restored(*log: Record) -> ResolvedChangelog:
@@ -37,7 +37,7 @@ def restored(*log: Record) -> ResolvedChangelog:
 
 
 def test_a_version_stamp_is_read_as_it_was_written() -> None:
-    written = mark(7, era=2, writer=2**62 - 1)
+    written = mark(7, rebuilds=2, writer=2**62 - 1)
     assert read_stamp([("other", b"x"), *written.headers()]) == written
 
 
@@ -67,11 +67,11 @@ def test_uncommitted_keys_are_listed_with_their_committed_values() -> None:
     log = [(b"a", b"1", mark(3)), seal(3), (b"a", b"2", mark(5)), (b"b", b"1", mark(4)), (b"b", b"2", mark(5))]
     assert restored(*log).contested == {b"a": b"1", b"b": None}
     assert restored(*log, seal(5)).contested == {}
-    assert restored(*log, seal(3, era=1)).contested == {}, "a new era outranks it"
+    assert restored(*log, seal(3, rebuilds=1)).contested == {}, "a new era outranks it"
 
 
 def test_a_half_written_replay_is_gone_once_the_next_owner_has_overwritten_it() -> None:
-    """A workflow that was folded again is written, half of it, by one who dies; the next owner knows nothing of it."""
+    """A workflow that was replayed is written, half of it, by one who dies; the next owner knows nothing of it."""
     log = [(b"parked", b"w", mark(3)), seal(3), (b"header", b"w", mark(5))]
     over = [(key, value, mark(8, writer=2)) for key, value in restored(*log).contested.items()]
     assert restored(*log, seal(8, writer=2)).state == {b"parked": b"w", b"header": b"w"}, "without it, half counts"
@@ -79,7 +79,7 @@ def test_a_half_written_replay_is_gone_once_the_next_owner_has_overwritten_it() 
 
 
 def test_a_replaced_process_cannot_win_with_a_late_write_of_a_higher_version() -> None:
-    """Both fold a workflow again. The one that sleeps was further on; its half comes once the owner is beyond, too."""
+    """Both replay a workflow. The one that sleeps was further on; its half comes once the owner is beyond, too."""
     log = [(b"w", b"parked", mark(3)), seal(3), (b"w", b"parked", mark(4, writer=2)), seal(4, writer=2)]
     late = [(b"w", b"header without steps", mark(5))]
     found = restored(*log, *late, seal(8, writer=2))
@@ -118,25 +118,31 @@ def test_a_committed_record_that_is_not_last_is_rewritten_with_its_version_stamp
 
 
 def test_a_higher_rebuild_counter_outranks_all_earlier_records() -> None:
-    log = [(b"a", b"1", mark(90)), (b"z", b"1", mark(90)), seal(90), (b"a", b"2", mark(4, era=1)), seal(4, era=1)]
+    log = [
+        (b"a", b"1", mark(90)),
+        (b"z", b"1", mark(90)),
+        seal(90),
+        (b"a", b"2", mark(4, rebuilds=1)),
+        seal(4, rebuilds=1),
+    ]
     assert restored(*log).state == {b"a": b"2"}
     assert restored(*log).keys == {b"a", b"z"}
     assert restored(*log, (b"y", b"1", mark(95)), seal(95)).state == {b"a": b"2"}
 
 
 def test_an_uncommitted_rebuild_keeps_the_old_state_and_its_counter_is_not_reused() -> None:
-    found = restored((b"a", b"1", mark(9)), seal(9), (b"a", b"2", mark(4, era=1)))
+    found = restored((b"a", b"1", mark(9)), seal(9), (b"a", b"2", mark(4, rebuilds=1)))
     assert found.state == {b"a": b"1"}
-    assert found.era_max == 1
+    assert found.rebuilds_max == 1
 
 
 # --- any schedule of owners and zombies -------------------------------------------------------------------------------
 
 
-def state_at(facts: list[bytes], offset: int) -> dict[bytes, bytes]:
-    """The fold of these tests: per key how many facts there were; every fifth drops it."""
+def state_at(events: list[bytes], offset: int) -> dict[bytes, bytes]:
+    """The state machine of these tests: per key how many events there were; every fifth drops it."""
     counts: dict[bytes, int] = {}
-    for key in facts[: offset + 1]:
+    for key in events[: offset + 1]:
         counts[key] = (counts.get(key, 0) + 1) % 5
     return {key: b"%d" % count for key, count in counts.items() if count}
 
@@ -146,17 +152,17 @@ class Owner:
     """A process that has taken over, and goes on whether others have since or not."""
 
     writer: int
-    folded_to: int
+    applied_to: int
     pending: list[Record] = field(default_factory=list[Record])
 
-    def cut(self, facts: list[bytes]) -> None:
-        end = len(facts) - 1
-        if self.pending or end <= self.folded_to:
+    def cut(self, events: list[bytes]) -> None:
+        end = len(events) - 1
+        if self.pending or end <= self.applied_to:
             return
-        state, own = state_at(facts, end), mark(end, writer=self.writer)
-        changed = dict.fromkeys(facts[self.folded_to + 1 :])
+        state, own = state_at(events, end), mark(end, writer=self.writer)
+        changed = dict.fromkeys(events[self.applied_to + 1 :])
         self.pending = [(key, state.get(key), own) for key in changed] + [(COMMIT_MARKER_KEY, b"", own)]
-        self.folded_to = end
+        self.applied_to = end
 
 
 actions = st.lists(
@@ -178,43 +184,43 @@ def compacted(log: list[Record]) -> list[Record]:
 def test_any_schedule_of_owners_and_zombies_restores_the_state_of_the_highest_commit_marker(
     done: list[tuple[str, int]],
 ) -> None:
-    facts: list[bytes] = []
+    events: list[bytes] = []
     log: list[Record] = []
     owners = [Owner(0, -1), Owner(1, -1)]
     for number, (what, which) in enumerate(done):
         owner = owners[which % 2]
         if what == "fact":
-            facts.append(KEYS[which])
+            events.append(KEYS[which])
         elif what == "cut":
-            owner.cut(facts)
+            owner.cut(events)
         elif what == "write" and owner.pending:
             log.append(owner.pending.pop(0))
         elif what == "take":
             sealed = restored(*log).committed_version
-            owners[which] = Owner(2 + number, -1 if sealed is None else sealed.folded_to)
+            owners[which] = Owner(2 + number, -1 if sealed is None else sealed.applied_to)
         elif what == "rewrite":
             log.extend(restored(*log).again)
         elif what == "compact" and not restored(*log).again:
             # Compaction must not overtake the writing again, nor what an owner is about to seal.
             log = compacted(log) if not any(each.pending for each in owners) else log
         found = restored(*log)
-        wanted = {} if found.committed_version is None else state_at(facts, found.committed_version.folded_to)
+        wanted = {} if found.committed_version is None else state_at(events, found.committed_version.applied_to)
         assert found.state == wanted
 
 
-# --- and what changes without a fact ----------------------------------------------------------------------------------
+# --- and what changes without an event --------------------------------------------------------------------------------
 
-PARK, HEADER, STEP = b"p", b"header", b"step"
-PARKED = b"parked"
+REPLAY, HEADER, STEP = b"p", b"header", b"step"
+PENDING = b"parked"
 
 
 @dataclass
-class Folding:
-    """An owner of one workflow that was forgotten: a fact PARK has it folded again, which is done at any later time,
-    and then counts its facts up to there. Kept as a header and a step, which tells nothing while it is parked."""
+class Applying:
+    """An owner of one workflow that was forgotten: the event REPLAY has it replayed, which is done at any later time,
+    and then counts its events up to there. Kept as a header and a step, which tells nothing until the replay."""
 
     writer: int
-    folded_to: int
+    applied_to: int
     count: bytes | None = None
     """What is known of it; None: nothing, it was not named."""
     committed_version: StateVersion | None = None
@@ -223,48 +229,48 @@ class Folding:
     pending: list[Record] = field(default_factory=list[Record])
 
     @classmethod
-    def taking(cls, writer: int, log: list[Record]) -> Folding:
+    def taking(cls, writer: int, log: list[Record]) -> Applying:
         found = restored(*log)
-        folded_to = -1 if found.committed_version is None else found.committed_version.folded_to
+        applied_to = -1 if found.committed_version is None else found.committed_version.applied_to
         count = found.state.get(HEADER)
-        return cls(writer, folded_to, count, found.committed_version, found.contested, changed=count == PARKED)
+        return cls(writer, applied_to, count, found.committed_version, found.contested, changed=count == PENDING)
 
-    def fold(self, facts: list[bytes]) -> None:
-        for offset in range(self.folded_to + 1, len(facts)):
-            if facts[offset] == PARK and self.count is None:
-                self.count, self.changed = PARKED, True
-            elif self.count not in (None, PARKED):
+    def process(self, events: list[bytes]) -> None:
+        for offset in range(self.applied_to + 1, len(events)):
+            if events[offset] == REPLAY and self.count is None:
+                self.count, self.changed = PENDING, True
+            elif self.count not in (None, PENDING):
                 self.count, self.changed = b"%d" % (offset + 1), True
-            self.folded_to = offset
+            self.applied_to = offset
 
-    def refold(self) -> None:
-        if self.count == PARKED:
-            self.count, self.changed = b"%d" % (self.folded_to + 1), True
+    def replay(self) -> None:
+        if self.count == PENDING:
+            self.count, self.changed = b"%d" % (self.applied_to + 1), True
 
     def cut(self) -> bytes | None:
         """Begin a checkpoint, if there is anything to keep; return what it holds."""
         if self.pending or (
             not self.changed
             and self.committed_version is not None
-            and self.committed_version.folded_to == self.folded_to
+            and self.committed_version.applied_to == self.applied_to
         ):
             return None
         rank = (
-            StateVersion(0, self.folded_to)
+            StateVersion(0, self.applied_to)
             if self.committed_version is None
-            else self.committed_version.following(self.folded_to)
+            else self.committed_version.following(self.applied_to)
         )
         own, changes = VersionStamp(rank, self.writer), dict(self.contested)
         if self.changed:
             changes[HEADER] = self.count
-            if self.count != PARKED:
+            if self.count != PENDING:
                 changes[STEP] = self.count
         self.pending = [*((key, value, own) for key, value in changes.items()), (COMMIT_MARKER_KEY, b"", own)]
         self.committed_version, self.contested, self.changed = rank, {}, False
         return self.count or b""
 
 
-folding = st.lists(
+applying = st.lists(
     st.one_of(
         st.tuples(st.sampled_from(("fact", "park", "rewrite", "compact")), st.just(0)),
         st.tuples(st.sampled_from(("fold", "refold", "cut", "write", "keep", "take")), st.integers(0, 2)),
@@ -275,7 +281,7 @@ folding = st.lists(
 
 
 @pytest.mark.slow
-@given(folding)
+@given(applying)
 def test_a_replayed_workflow_is_never_restored_partly_or_from_another_owners_progress(
     done: list[tuple[str, int]],
 ) -> None:
@@ -284,18 +290,18 @@ def test_a_replayed_workflow_is_never_restored_partly_or_from_another_owners_pro
 
 def play(done: list[tuple[str, int]]) -> None:
     """Play a schedule; what counts is always what the writer of the highest seal knew."""
-    facts: list[bytes] = []
+    events: list[bytes] = []
     log: list[Record] = []
     kept: dict[VersionStamp, bytes] = {}
-    owners = [Folding(number, -1) for number in range(3)]
+    owners = [Applying(number, -1) for number in range(3)]
     for number, (what, which) in enumerate(done):
         owner = owners[which]
         if what in ("fact", "park"):
-            facts.append(PARK if what == "park" else b"f")
+            events.append(REPLAY if what == "park" else b"f")
         elif what == "fold":
-            owner.fold(facts)
+            owner.process(events)
         elif what == "refold":
-            owner.refold()
+            owner.replay()
         elif what == "cut" and (holds := owner.cut()) is not None:
             kept[owner.pending[-1][2]] = holds
         elif what == "write" and owner.pending:
@@ -304,18 +310,18 @@ def play(done: list[tuple[str, int]]) -> None:
             log.extend(owner.pending)
             owner.pending.clear()
         elif what == "take":
-            owners[which] = Folding.taking(3 + number, log)
+            owners[which] = Applying.taking(3 + number, log)
         elif what == "rewrite":
             log.extend(restored(*log).again)
         elif what == "compact" and not restored(*log).again:
             # It comes a day later, when nobody lives who was replaced.
             log = compacted(log)
-            owners = [Folding.taking(3 + number + 1_000 * each, log) for each in range(3)]
+            owners = [Applying.taking(3 + number + 1_000 * each, log) for each in range(3)]
         restoring = ChangelogResolver()
         for record in log:
             restoring.take(*record)
         if restoring._commit_marker is not None:
             state = restoring.ended().state
             assert state.get(HEADER, b"") == kept[restoring._commit_marker]
-            if state.get(HEADER, PARKED) != PARKED:
+            if state.get(HEADER, PENDING) != PENDING:
                 assert state[STEP] == state[HEADER], "a header has its step"

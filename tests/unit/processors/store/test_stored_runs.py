@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from tests.support.fresh_process import in_fresh_process
 from tests.support.memory_storage import MemoryStorage
 from tests.support.partition_ledger import Ledger
-from tests.unit.processors.state_machine.eviction_builders import GRACE_MS, TERMS, other_fact, rolled_back, succeeded
+from tests.unit.processors.state_machine.eviction_builders import CONFIG, GRACE_MS, other_event, rolled_back, succeeded
 
 from amends.processors.state_machine.partition import Partition
 from amends.processors.store import changelog, workflow_store
@@ -32,7 +32,7 @@ def records_of(ledger, name=b"w"):
 
 @pytest.mark.parametrize("fails_over", [False, True])
 def test_a_stored_run_is_rolled_back_without_a_replay(fails_over):
-    ledger = succeeded(Ledger(TERMS, refolds=False))
+    ledger = succeeded(Ledger(CONFIG, replays=False))
     ledger.checkpoint()
     if fails_over:
         ledger.crash()
@@ -46,12 +46,12 @@ def test_an_eviction_removes_the_run_from_the_storage():
     ledger = succeeded()
     ledger.checkpoint()
     ledger.now_ms += GRACE_MS + 1
-    other_fact(ledger)
+    other_event(ledger)
     assert not ledger.storage.values
 
 
 def test_a_restored_run_returns_to_the_storage_after_its_snapshot_timer():
-    ledger = succeeded(Ledger(replace(TERMS, carry_after_ms=1_000)))
+    ledger = succeeded(Ledger(replace(CONFIG, carry_after_ms=1_000)))
     ledger.crash()
     ledger.wait(2_000)
     ledger.checkpoint()
@@ -59,17 +59,17 @@ def test_a_restored_run_returns_to_the_storage_after_its_snapshot_timer():
 
 
 def test_a_run_stays_in_memory_while_the_storage_is_full():
-    ledger = Ledger(TERMS, refolds=False)
-    ledger.partition = Partition(0, TERMS, MemoryStorage(is_full=lambda: True))
+    ledger = Ledger(CONFIG, replays=False)
+    ledger.partition = Partition(0, CONFIG, MemoryStorage(is_full=lambda: True))
     succeeded(ledger).checkpoint()
     ledger.append(rolled_back(0))
     assert sum(isinstance(record, UndoCommand) for record in ledger.sent) == 1
 
 
 def test_a_restore_stores_closed_runs_as_it_reads_and_keeps_open_ones_in_memory():
-    closed, running, storage = succeeded(), Ledger(TERMS), MemoryStorage()
+    closed, running, storage = succeeded(), Ledger(CONFIG), MemoryStorage()
     running.start()
-    partition = Partition(0, TERMS, storage)
+    partition = Partition(0, CONFIG, storage)
     for number in range(10):
         for record in (*records_of(closed, b"closed%d" % number), *records_of(running, b"open%d" % number)):
             partition.restore(*record)
@@ -79,7 +79,7 @@ def test_a_restore_stores_closed_runs_as_it_reads_and_keeps_open_ones_in_memory(
 
 
 def measure_restore_of_evicted_runs():
-    records, partition = records_of(succeeded()), Partition(0, TERMS, MemoryStorage())
+    records, partition = records_of(succeeded()), Partition(0, CONFIG, MemoryStorage())
     tracemalloc.start()
     try:
         for number in range(2_000):

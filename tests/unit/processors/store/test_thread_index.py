@@ -6,7 +6,7 @@ from tests.support.partition_ledger import Ledger
 from amends.processors.store.thread_index import CLOSED_TASKS_MAX, KEPT_AT_LEAST_MS, ROOM_BYTES, ThreadIndex
 from amends.schemas.attributes.chats import NO_EFFECTS
 from amends.schemas.attributes.undo_requests import OFFER
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.lookups import LOOKUP_KEY
 from amends.schemas.rules.threads import Task, build_report, decode_history, decode_tasks
 from amends.schemas.rules.undo_requests import CallState, Entry, Offer, encode_offer
@@ -16,7 +16,7 @@ DAY_MS = 86_400_000
 
 
 def report(id, folded_to, phase=None, at_ms=0):
-    return Task(id, folded_to, b"" if phase is None else encode(WorkflowEcho(id, 0, 0, phase, folded_to)), at_ms)
+    return Task(id, folded_to, b"" if phase is None else encode(StatusRecord(id, 0, 0, phase, folded_to)), at_ms)
 
 
 def listed(index, thread="t"):
@@ -70,7 +70,7 @@ def test_successes_displace_neither_a_recent_thread_nor_a_rollback():
 def test_threads_that_only_talk_are_forgotten_first():
     index = ThreadIndex(30 * DAY_MS, room_bytes=800)
     index.add("booked", report("a", 1, Phase.SUCCEEDED))
-    talk = encode(WorkflowEcho("a", 0, 0, Phase.SUCCEEDED, 1, attributes={NO_EFFECTS: "true"}))
+    talk = encode(StatusRecord("a", 0, 0, Phase.SUCCEEDED, 1, attributes={NO_EFFECTS: "true"}))
     for thread in "xyz":
         index.add(thread, Task("a", 1, talk, 1))
     index.expire(DAY_MS)
@@ -126,7 +126,7 @@ def book(index, numbers, *, undo_for_ms=DAY_MS, at_ms=0):
     offer = Offer(at_ms + undo_for_ms, [Entry("step", CallState.UNDOABLE)], 0, "t", "", "", None, is_edited=False)
     for number in numbers:
         attributes = {OFFER: encode_offer(offer)} if undo_for_ms else {}
-        status = WorkflowEcho(str(number), number, 0, Phase.SUCCEEDED, at_ms, started_at_ms=1, attributes=attributes)
+        status = StatusRecord(str(number), number, 0, Phase.SUCCEEDED, at_ms, started_at_ms=1, attributes=attributes)
         index.add("t", Task(str(number), at_ms, encode(status), at_ms))
 
 

@@ -14,11 +14,11 @@ TOOL = contract_of("pay", attempts_max=3)
 BREAKER = BreakerConfig(failures=5, pause_ms=1_000, pause_cap_ms=8_000, incident_ms=10_000)
 
 
-def ledger_of(**terms: object) -> Ledger:
-    return Ledger(PartitionConfig(breaker=BREAKER, **terms))  # type: ignore[arg-type]
+def ledger_of(**options: object) -> Ledger:
+    return Ledger(PartitionConfig(breaker=BREAKER, **options))  # type: ignore[arg-type]
 
 
-def turned(ledger: Ledger, name: str, *contracts: Contract) -> None:
+def start_rollback(ledger: Ledger, name: str, *contracts: Contract) -> None:
     ledger.workflow_id = name
     ledger.start(lease_ms=10_000_000)
     for contract in contracts or (TOOL,):

@@ -81,7 +81,7 @@ def test_a_rebuild_closes_the_incident_that_its_predecessor_opened():
     ledger = waiting()
     ledger.wait(70_000)
     (opened,) = ledger.of(Incident)
-    ledger.partition = Partition(0, ledger.terms)
+    ledger.partition = Partition(0, ledger.config)
     for entry in ledger.entries:
         ledger.partition.apply_record(entry)
     ledger.undone("s")

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 from tests.support.fresh_process import in_fresh_process
 from tests.support.partition_ledger import Ledger, contract_of
-from tests.unit.processors.throttling.rollback_builders import BREAKER, TOOL, ledger_of, turned
+from tests.unit.processors.throttling.rollback_builders import BREAKER, TOOL, ledger_of, start_rollback
 
 from amends.processors.model.config import BreakerConfig, PartitionConfig
 from amends.processors.throttling.limits import SLOW_START_PERMITS
 from amends.schemas.attributes.decisions import BREAKER_RESET_TOOL
-from amends.schemas.commands import DeadLetter, Incident, UndoCommand, WorkflowEcho
+from amends.schemas.commands import DeadLetter, Incident, StatusRecord, UndoCommand
 from amends.schemas.contract import Around, Idempotency
 from amends.schemas.facts import (
     ACCEPTED,
@@ -94,7 +94,7 @@ def any_open(ledger: Ledger) -> bool:
 
 
 def phases(ledger: Ledger) -> Counter[str]:
-    last = {echo.workflow_id: echo.phase.value for echo in ledger.of(WorkflowEcho)}
+    last = {status.workflow_id: status.phase.value for status in ledger.of(StatusRecord)}
     return Counter(last.values())
 
 
@@ -106,12 +106,12 @@ def breaker_incidents(ledger: Ledger) -> list[Incident]:
 
 
 def with_a_broken_tool(workflows: int) -> tuple[Ledger, Remote]:
-    """Return a ledger on which so many workflows have turned, each with a `pay` to undo, and a remote that refuses."""
+    """Return a ledger with so many rollbacks, each with a `pay` to undo, and a service that refuses."""
     ledger = ledger_of()
     remote = Remote(ledger)
     remote.broken.add("pay")
     for number in range(workflows):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     return ledger, remote
 
 
@@ -138,8 +138,8 @@ def test_a_broken_tool_holds_up_no_other_of_its_lane() -> None:
     remote = Remote(ledger)
     remote.broken.add("pay")
     for number in range(100):
-        turned(ledger, f"p{number}", TOOL)
-        turned(ledger, f"b{number}", OTHER)
+        start_rollback(ledger, f"p{number}", TOOL)
+        start_rollback(ledger, f"b{number}", OTHER)
     for _ in range(10):
         remote.work()
         ledger.wait(100)
@@ -152,9 +152,9 @@ def test_a_batch_ends_before_a_tool_whose_breaker_is_open() -> None:
     remote = Remote(ledger)
     remote.broken.add("pay")
     for number in range(BREAKER.failures):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     remote.work()
-    turned(ledger, "both", TOOL, OTHER)  # the booking is undone first, then the payment
+    start_rollback(ledger, "both", TOOL, OTHER)  # the booking is undone first, then the payment
     assert ledger.commanded()[-1] == [("both.book", 0, 0)]
     remote.work()
     assert ledger.commanded()[-1] == [("both.book", 0, 0)]
@@ -175,7 +175,7 @@ def test_after_the_pause_one_undo_is_tried_and_no_other_until_it_ended() -> None
 @pytest.mark.parametrize("dies", [False, True])
 @pytest.mark.parametrize("grace_ms", [10_000, 10_000_000], ids=["forgotten", "held"])
 def test_an_operators_retry_in_an_evicted_workflow_resets_the_tools_breaker(grace_ms: int, dies: bool) -> None:
-    """Seen by the simulation (seeds 1211275, 1259960): what was first folded by a pass no breaker heard."""
+    """Seen by the simulation (seeds 1211275, 1259960): what was first applied by a pass no breaker heard."""
     ledger = Ledger(PartitionConfig(grace_ms=grace_ms, breaker=BreakerConfig(1, 100_000, 100_000, 200_000)))
     started = ledger.start(lease_ms=10_000_000)
     ledger.did("pay", TOOL)
@@ -185,9 +185,9 @@ def test_an_operators_retry_in_an_evicted_workflow_resets_the_tools_breaker(grac
     ledger.resolve("pay", Decision.ACCEPT_LOSS, writer=Party.PERSON, version=0)
     assert ledger.partition.breaker("pay").is_open
     ledger.now_ms += 20_000
-    turned(ledger, "other", OTHER)
+    start_rollback(ledger, "other", OTHER)
     assert (ledger.partition.workflow("w") is None) is (grace_ms == 10_000)
-    ledger.refolds = False
+    ledger.replays = False
     ledger.workflow_id = "w"
     ledger.started("pay", TOOL, attempt="p2", workflow_offset=started)  # a late effect, whose undo is given up on
     ledger.ended("pay", StepStatus.SUCCEEDED, attempt="p2", workflow_offset=started)
@@ -196,19 +196,19 @@ def test_an_operators_retry_in_an_evicted_workflow_resets_the_tools_breaker(grac
     ledger.append(Resolution("w", Decision.RETRY, Party.PERSON, "ann", step_id="pay", workflow_offset=started))
     if dies:
         ledger.crash()
-    ledger.refold()
+    ledger.replay()
     mended = ledger.partition.breaker("pay")
     assert (mended.mended_by, mended.retry_at_ms) == ("ann", ledger.now_ms)
     ledger.checkpoint()
     ledger.crash()
-    ledger.refold()
+    ledger.replay()
     assert ledger.partition.breaker("pay") == mended
 
 
 def test_a_trial_undo_is_retried_when_an_older_attempts_outcome_reopens_the_breaker() -> None:
     """Seen by the simulation (seed 1003932): it waited for the undo that had been let through, that is, for itself."""
     ledger = Ledger(PartitionConfig(breaker=BreakerConfig(1, 4_000, 8_000, 10_000)))
-    turned(ledger, "w", TOOL)
+    start_rollback(ledger, "w", TOOL)
     ledger.undo("w.pay", UndoStatus.STARTED)
     ledger.undo("w.pay", UndoStatus.FAILED, retryable=True)
     assert ledger.partition.breaker("pay").is_open
@@ -327,14 +327,14 @@ def test_a_breaker_reset_allows_a_trial_at_once_and_creates_no_workflow() -> Non
         ledger.wait(1_000)
     assert breaker_incidents(ledger)[-1].state.value == "OPEN"
     before, held = len(ledger.commanded()), ledger.partition.held()
-    ruling = Resolution("", Decision.RETRY, Party.PERSON, "ann", attributes={BREAKER_RESET_TOOL: "pay"})
-    ledger.append(None, raw=encode(ruling), key=breaker_reset_key("pay"))
+    resolution = Resolution("", Decision.RETRY, Party.PERSON, "ann", attributes={BREAKER_RESET_TOOL: "pay"})
+    ledger.append(None, raw=encode(resolution), key=breaker_reset_key("pay"))
     ledger.look()
     assert len(ledger.commanded()) == before + 1
     last = breaker_incidents(ledger)[-1]
     assert (last.state.value, last.closed_by) == ("CLOSED", "ann")
     assert ledger.partition.held() == held
-    assert not any(emission.topic.startswith("dlq.") for emission in ledger.raw)
+    assert not any(output.topic.startswith("dlq.") for output in ledger.raw)
     remote.work_off()
     ledger.wait(100)
     assert breaker_incidents(ledger)[-1].state.value == "OPEN"
@@ -343,7 +343,7 @@ def test_a_breaker_reset_allows_a_trial_at_once_and_creates_no_workflow() -> Non
 def test_changed_since_failures_do_not_open_the_breaker() -> None:
     ledger = ledger_of()
     for number in range(20):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
         name = f"w{number}.pay"
         ledger.undo(name, UndoStatus.STARTED)
         changed = Failure(CHANGED_SINCE, "somebody wrote it anew")
@@ -355,7 +355,7 @@ def test_consecutive_non_retryable_failures_open_the_breaker_too() -> None:
     """Wrong credentials are refused for good: 10,000 dead letters would say the same."""
     ledger = ledger_of()
     for number in range(20):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     for command in ledger.of(UndoCommand):
         ledger.workflow_id = command.workflow_id
         ledger.undo(command.entries[0].step_id, UndoStatus.STARTED)
@@ -371,7 +371,7 @@ def test_concurrent_undos_of_a_tool_are_limited() -> None:
     ledger = ledger_of(tool_undos_max=10)
     remote = Remote(ledger)
     for number in range(100):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     assert len(ledger.commanded()) == 10
     assert ledger.partition.undos_waiting() == 90
     remote.drain()
@@ -381,9 +381,9 @@ def test_concurrent_undos_of_a_tool_are_limited() -> None:
 def test_a_tool_that_is_full_holds_up_no_other_of_its_lane_and_a_full_lane_does() -> None:
     ledger = ledger_of(tool_undos_max=3, lane_undos_max=5)
     for number in range(10):
-        turned(ledger, f"p{number}", TOOL)
+        start_rollback(ledger, f"p{number}", TOOL)
     for number in range(10):
-        turned(ledger, f"b{number}", OTHER)
+        start_rollback(ledger, f"b{number}", OTHER)
     heads = Counter(command[0][0].split(".")[1] for command in ledger.commanded())
     assert heads == {"pay": 3, "book": 2}
 
@@ -392,7 +392,7 @@ def test_the_earliest_rollback_goes_first() -> None:
     ledger = ledger_of(tool_undos_max=1)
     remote = Remote(ledger)
     for number in range(30):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
         ledger.now_ms += 1
     remote.drain()
     assert [command[0][0] for command in ledger.commanded()] == [f"w{number}.pay" for number in range(30)]
@@ -402,7 +402,7 @@ def test_the_earliest_rollback_goes_first_after_a_restart_too() -> None:
     ledger = ledger_of(tool_undos_max=1)
     remote = Remote(ledger)
     for number in (3, 1, 2, 0):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
         ledger.now_ms += 1
     ledger.undo("w3.pay", UndoStatus.STARTED)
     ledger.workflow_id = "w3"
@@ -434,7 +434,7 @@ def test_no_more_undos_begin_in_a_second_than_a_rate_says(whose: str) -> None:
     }[whose]
     remote = Remote(ledger)
     for number in range(100):
-        turned(ledger, f"w{number}", tools[number % len(tools)])
+        start_rollback(ledger, f"w{number}", tools[number % len(tools)])
     began_ms, most = ledger.now_ms, 0
     while any_open(ledger):
         remote.work()
@@ -449,8 +449,8 @@ def test_a_tool_has_the_bounds_of_its_own_contract_and_the_others_those_of_the_p
     own = replace(TOOL, undo=replace(TOOL.undo, undos_max=2, breaker_failures=1))
     ledger = ledger_of(tool_undos_max=3)
     for number in range(10):
-        turned(ledger, f"p{number}", own)
-        turned(ledger, f"b{number}", OTHER)
+        start_rollback(ledger, f"p{number}", own)
+        start_rollback(ledger, f"b{number}", OTHER)
     heads = Counter(command[0][0].split(".")[1] for command in ledger.commanded())
     assert heads == {"pay": 2, "book": 3}
     for tool, name in (("pay", "p0"), ("book", "b0")):
@@ -464,14 +464,14 @@ def test_a_tool_has_the_bounds_of_its_own_contract_and_the_others_those_of_the_p
 def test_each_partition_has_its_share_of_a_global_limit() -> None:
     ledger = ledger_of(tool_undos_max=20, partitions=8)
     for number in range(10):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     assert len(ledger.commanded()) == 2
 
 
 def test_new_work_goes_on_while_undos_wait() -> None:
     ledger = ledger_of(tool_undos_max=2)
     for number in range(50):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     ledger.workflow_id = "new"
     ledger.start()
     ledger.did("new.pay", TOOL)
@@ -483,7 +483,7 @@ def test_a_slot_is_released_however_an_attempt_ends() -> None:
     ends = (UndoStatus.UNDONE, UndoStatus.NOTHING_TO_UNDO, UndoStatus.FAILED, UndoStatus.UNKNOWN, UndoStatus.RELEASED)
     ledger = ledger_of(tool_undos_max=1)
     for number, status in enumerate(ends):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
         ledger.undo(f"w{number}.pay", UndoStatus.STARTED)
         ledger.undo(f"w{number}.pay", status)  # for good
         if status in (UndoStatus.UNKNOWN, UndoStatus.RELEASED):
@@ -494,20 +494,20 @@ def test_a_slot_is_released_however_an_attempt_ends() -> None:
 
 def test_a_stopped_batch_releases_its_remaining_slots() -> None:
     ledger = ledger_of()
-    turned(ledger, "w", TOOL, OTHER)
+    start_rollback(ledger, "w", TOOL, OTHER)
     assert ledger.partition.undos_under_way("pay") == 1
     ledger.undo("w.book", UndoStatus.STARTED)
     ledger.undo("w.book", UndoStatus.FAILED, retryable=True)
     assert ledger.partition.undos_under_way("pay") == 0
 
 
-# --- what the fold promises of budgets --------------------------------------------------------------------------------
+# --- what the processor promises of budgets ---------------------------------------------------------------------------
 
 
 def test_an_unstarted_command_yields_its_slot_to_an_undo_that_must_run_before_it() -> None:
     """Seen by the simulation: each waited for the other, for ever, and nobody was told."""
     ledger = ledger_of(lane_undos_max=1)
-    turned(ledger, "w", TOOL, OTHER)
+    start_rollback(ledger, "w", TOOL, OTHER)
     ledger.undo("w.book", UndoStatus.STARTED)
     ledger.undo("w.book", UndoStatus.FAILED, retryable=False)  # for good
     ledger.wait(6_000)
@@ -521,8 +521,8 @@ def test_an_unstarted_command_yields_its_slot_to_an_undo_that_must_run_before_it
 def test_a_command_that_has_become_blocked_keeps_no_other_workflow_from_its_slot(late: str) -> None:
     """Where the other is the child that it waits for, each waited for the other for ever."""
     ledger = ledger_of(lane_undos_max=1)
-    turned(ledger, "w")
-    turned(ledger, "other")
+    start_rollback(ledger, "w")
+    start_rollback(ledger, "other")
     assert ledger.commanded() == [[("w.pay", 0, 0)]]
     ledger.workflow_id = "w"
     if late == "child":
@@ -606,10 +606,10 @@ def test_the_budget_of_attempts_survives_restarts_and_forward_attempts_do_not_ea
 
 def measure_growth_while_waiting(count: int) -> int:
     ledger = ledger_of()
-    ledger.refolds = False
+    ledger.replays = False
     partition = ledger.partition
     for number in range(count):
-        turned(ledger, f"w{number}")
+        start_rollback(ledger, f"w{number}")
     ledger.sent.clear()
     ledger.raw.clear()
     ledger.entries.clear()

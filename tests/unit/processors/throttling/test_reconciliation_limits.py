@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
-from tests.unit.processors.throttling.rollback_builders import ledger_of, turned
+from tests.unit.processors.throttling.rollback_builders import ledger_of, start_rollback
 
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import Decision, Party, StepStatus, WorkflowStatus
@@ -17,8 +17,8 @@ BOTH = pytest.mark.parametrize("contract", [PROBED, RESENT], ids=["probed", "sen
 NAMES = [f"w{number}" for number in range(20)]
 
 
-def behind_an_outage(contract: Contract, **terms: int) -> Ledger:
-    ledger = ledger_of(**terms)
+def behind_an_outage(contract: Contract, **options: int) -> Ledger:
+    ledger = ledger_of(**options)
     for name in NAMES:
         fails_with_unknown(ledger, name, contract)
     ledger.wait(20_000, until=lambda: bool(asked(ledger)))
@@ -74,13 +74,13 @@ def test_a_resent_call_holds_its_slot_until_it_ends() -> None:
 def test_a_lost_command_that_is_no_longer_needed_holds_no_slot(contract: Contract) -> None:
     ledger = behind_an_outage(contract, tool_undos_max=1)
     ledger.resolve("w0", Decision.ABSENT, "p1")
-    ledger.wait(ledger.terms.command_repeat_ms)
+    ledger.wait(ledger.config.command_repeat_ms)
     assert asked(ledger) == NAMES[:2]
 
 
 def test_undos_do_not_wait_for_probe_slots() -> None:
     ledger = behind_an_outage(PROBED, tool_undos_max=1, lane_undos_max=1)
-    turned(ledger, "sure", PROBED)
+    start_rollback(ledger, "sure", PROBED)
     assert ledger.commanded() == [[("sure.pay", 0, 0)]]
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 from tests.support.partition_ledger import contract_of
-from tests.unit.processors.throttling.rollback_builders import ledger_of, turned
+from tests.unit.processors.throttling.rollback_builders import ledger_of, start_rollback
 
 from amends.schemas.attributes.undos import UNAVAILABLE
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, UndoCommand
@@ -33,7 +33,7 @@ def serve(ledger, status, seconds):
 def begin_outage(workflows):
     ledger = ledger_of()
     for number in range(workflows):
-        turned(ledger, f"w{number}", REFUND)
+        start_rollback(ledger, f"w{number}", REFUND)
     return ledger
 
 

@@ -9,7 +9,7 @@ from amends.processors.model.state.base import STORED_TEXT_MAX
 from amends.schemas.attributes.chats import FINISHES_CALLS, KEEPS_FINISHED
 from amends.schemas.attributes.jobs import RETRY_WITHIN
 from amends.schemas.attributes.workflows import PAUSED, RULES
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.facts import Decision, Failure, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import PastPivot, Policy, encode_policy
 
@@ -21,21 +21,21 @@ def test_missed_heartbeats_are_not_blamed_on_the_previous_agents_interruption(fa
     ledger.did("s", replace(contract_of("pay"), pivot=True))
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, error=Failure("SystemExit", "0")))
     ledger.wait(20_000, until=lambda: ledger.workflow.header.lease.awaits_agent)
-    assert "interrupted by SystemExit" in ledger.of(WorkflowEcho)[-1].story
+    assert "interrupted by SystemExit" in ledger.of(StatusRecord)[-1].story
 
     ledger.append(WorkflowEvent("w", 1, WorkflowStatus.STARTED, instance="next", attributes={"on_existing": "resume"}))
     assert not ledger.workflow.header.lease.awaits_agent
     if fails_over:
         ledger.crash()
     ledger.wait(20_000, until=lambda: ledger.workflow.header.lease.awaits_agent)
-    assert ledger.of(WorkflowEcho)[-1].story.startswith("waits for an agent: the agent went silent")
+    assert ledger.of(StatusRecord)[-1].story.startswith("waits for an agent: the agent went silent")
 
 
 def test_a_long_reason_for_a_pause_is_truncated():
     ledger = Ledger()
     ledger.start()
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.HEARTBEAT, attributes={PAUSED: "x" * 9_000}))
-    status = ledger.of(WorkflowEcho)[-1]
+    status = ledger.of(StatusRecord)[-1]
     assert (status.story, len(status.story)) == (f"paused: {status.attributes[PAUSED]}", STORED_TEXT_MAX)
     assert status.story.endswith("x…")
 
@@ -102,5 +102,5 @@ def test_a_started_that_acquires_takes_only_a_workflow_whose_owner_is_gone(last,
     ledger.wait(after_ms)
     attributes = {"on_existing": "acquire", **terms}
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, instance="second", attributes=attributes))
-    assert ledger.of(WorkflowEcho)[-1].owner == owner
+    assert ledger.of(StatusRecord)[-1].owner == owner
     assert (ledger.workflow.header.armed_offset == 1) is (owner == "first")  # a refusal renews no lease

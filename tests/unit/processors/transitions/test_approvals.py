@@ -22,12 +22,12 @@ from amends.producers.execution import clock
 from amends.producers.flows.approval import check_accepted
 from amends.producers.model.effects import StatusView, Write
 from amends.producers.testing import memory_runtime
-from amends.schemas.commands import Incident, IncidentState, Phase, WorkflowEcho
+from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
-    ApprovalTerms,
     Decision,
     Party,
+    RequestedApproval,
     Resolution,
     StepEvent,
     StepStatus,
@@ -39,7 +39,7 @@ from amends.schemas.serialization.codec import encode
 from amends.tools import options
 from amends.tools.errors import EpochEnded, NotApproved, WorkflowTurned
 
-TERMS = ApprovalTerms("d1", "ann", 60_000)
+REQUESTED = RequestedApproval("d1", "ann", 60_000)
 WIRE: Contract = replace(contract_of("bank.wire", effect=Effect.IRREVERSIBLE, undo=None), approval_ms=60_000)
 KEYED = replace(WIRE, call=replace(WIRE.call, idempotency=Idempotency.KEY))
 
@@ -47,7 +47,7 @@ KEYED = replace(WIRE, call=replace(WIRE.call, idempotency=Idempotency.KEY))
 # --- the law ----------------------------------------------------------------------------------------------------------
 
 
-def asked(terms: ApprovalTerms = TERMS) -> Ledger:
+def asked(terms: RequestedApproval = REQUESTED) -> Ledger:
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, terms)
@@ -55,7 +55,7 @@ def asked(terms: ApprovalTerms = TERMS) -> Ledger:
 
 
 def request(
-    ledger: Ledger, terms: ApprovalTerms = TERMS, *, step: str = "s", epoch: int = 0, attempt: str = "p1",
+    ledger: Ledger, terms: RequestedApproval = REQUESTED, *, step: str = "s", epoch: int = 0, attempt: str = "p1",
     contract: Contract = WIRE,
 ) -> None:  # fmt: skip
     ledger.append(
@@ -66,7 +66,7 @@ def request(
     )  # fmt: skip
 
 
-def ruling(ledger: Ledger, decision: Decision = Decision.APPROVE, **changes: object) -> Resolution:
+def resolution(ledger: Ledger, decision: Decision = Decision.APPROVE, **changes: object) -> Resolution:
     fields: dict[str, object] = {
         "by": "bob", "step_id": "s", "step_epoch": 0, "argument_digest": "d1", "version": 1,
         "expires_at_ms": ledger.now_ms + 5_000,
@@ -86,7 +86,9 @@ def state_of(ledger: Ledger, name: str = "s") -> str:
     return approval.state.value
 
 
-def started(ledger: Ledger, terms: ApprovalTerms | None = TERMS, *, attempt: str = "p1", epoch: int = 0) -> None:
+def started(
+    ledger: Ledger, terms: RequestedApproval | None = REQUESTED, *, attempt: str = "p1", epoch: int = 0
+) -> None:
     ledger.started("s", WIRE, attempt=attempt, epoch=epoch, approval=terms)
 
 
@@ -102,11 +104,11 @@ def test_a_request_is_an_incident_until_an_operator_decides() -> None:
         assert incident.attributes["argument_digest"] == "d1"
         assert incident.attributes["requested_by"] == "ann"
         assert "amends approvals show" in incident.detail
-        ledger.append(ruling(ledger, decision))
+        ledger.append(resolution(ledger, decision))
         assert state_of(ledger) == state
         assert incidents(ledger) == []
         assert ledger.of(Incident)[-1].state is IncidentState.CLOSED
-        told = ledger.of(WorkflowEcho)[-1].approvals
+        told = ledger.of(StatusRecord)[-1].approvals
         assert [(t.step_id, t.state, t.by) for t in told] == [("s", state, "bob")]
 
 
@@ -128,7 +130,7 @@ def test_an_approval_is_refused_with_its_reason(how: str) -> None:
     changes, later_ms, words = REFUSED[how]
     ledger = asked()
     ledger.now_ms += later_ms
-    ledger.append(ruling(ledger, Decision.APPROVE, **changes))
+    ledger.append(resolution(ledger, Decision.APPROVE, **changes))
     approval = step_of(ledger).approval
     assert approval is not None
     assert approval.state is ApprovalState.REQUESTED
@@ -140,11 +142,11 @@ def test_an_approval_is_refused_with_its_reason(how: str) -> None:
 @pytest.mark.failure_case("C34")
 def test_an_approval_given_twice_counts_once() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     first = step_of(ledger).approval
     assert first is not None
     ledger.now_ms += 1_000
-    ledger.append(ruling(ledger, by="cid", expires_at_ms=ledger.now_ms + 90_000))
+    ledger.append(resolution(ledger, by="cid", expires_at_ms=ledger.now_ms + 90_000))
     second = step_of(ledger).approval
     assert second is not None
     assert "already approved by bob" in second.refused
@@ -153,12 +155,12 @@ def test_an_approval_given_twice_counts_once() -> None:
 
 def test_a_grant_is_good_for_one_call() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     assert state_of(ledger) == "used"
-    assert ledger.of(WorkflowEcho)[-1].approvals == ()
+    assert ledger.of(StatusRecord)[-1].approvals == ()
     ledger.ended("s", StepStatus.FAILED)
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     approval = step_of(ledger).approval
     assert approval is not None
     assert "the call was made" in approval.refused
@@ -168,7 +170,7 @@ def test_a_grant_is_good_for_one_call() -> None:
 
 def test_a_grant_whose_call_was_not_sent_is_given_back() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     ledger.ended("s", StepStatus.NOT_EXECUTED)
     assert state_of(ledger) == "granted"
@@ -178,11 +180,11 @@ def test_a_grant_whose_call_was_not_sent_is_given_back() -> None:
 
 def test_of_two_agents_that_wait_for_one_grant_only_the_first_uses_it() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     started(ledger, attempt="q1")
     assert incidents(ledger) == ["not_approved"]
-    (told,) = ledger.of(WorkflowEcho)[-1].approvals
+    (told,) = ledger.of(StatusRecord)[-1].approvals
     assert (told.state, told.by) == ("used", "p1")
     ledger.ended("s", StepStatus.SUCCEEDED)
     assert incidents(ledger) == ["not_approved"], "nobody knows yet that the other did not call"
@@ -192,7 +194,7 @@ def test_of_two_agents_that_wait_for_one_grant_only_the_first_uses_it() -> None:
 
 def test_a_returned_grant_is_not_used_by_the_attempt_that_was_denied_it() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     started(ledger, attempt="q1")
     ledger.ended("s", StepStatus.NOT_EXECUTED)
@@ -214,12 +216,12 @@ def test_a_step_before_a_savepoint_is_not_undone_for_an_unapproved_attempt_after
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, contract=booking)
-    ledger.append(ruling(ledger))
-    ledger.started("s", booking, approval=TERMS)
+    ledger.append(resolution(ledger))
+    ledger.started("s", booking, approval=REQUESTED)
     ledger.ended("s", StepStatus.SUCCEEDED, undo_arguments=b"{}")
     ledger.savepoint("booked")
     ledger.undo_to("booked")
-    ledger.started("s", booking, attempt="q1", approval=TERMS)
+    ledger.started("s", booking, attempt="q1", approval=REQUESTED)
     assert ledger.commanded() == []
     ledger.ended("s", end, attempt="q1")
     ledger.wait(1_000)
@@ -230,9 +232,9 @@ def test_one_grant_allows_two_sends_if_the_service_deduplicates_them() -> None:
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, contract=KEYED)
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     for attempt in ("p1", "q1"):
-        ledger.started("s", KEYED, attempt=attempt, approval=TERMS)
+        ledger.started("s", KEYED, attempt=attempt, approval=REQUESTED)
     assert (state_of(ledger), incidents(ledger)) == ("used", [])
 
 
@@ -243,23 +245,23 @@ def test_a_call_that_a_rollback_kept_is_resent_with_its_original_grant(stands: b
     ledger.start(lease_ms=600_000)
     ledger.savepoint("before")
     request(ledger, contract=booking)
-    ledger.append(ruling(ledger))
-    ledger.started("s", booking, approval=TERMS)
+    ledger.append(resolution(ledger))
+    ledger.started("s", booking, approval=REQUESTED)
     ledger.ended("s", StepStatus.SUCCEEDED, undo_arguments=b"{}")
     ledger.savepoint("behind")
     ledger.undo_to("behind" if stands else "before")
     if not stands:
         ledger.undone("s")
-    ledger.started("s", booking, attempt="q1", epoch=1, approval=TERMS)
+    ledger.started("s", booking, attempt="q1", epoch=1, approval=REQUESTED)
     assert incidents(ledger) == ([] if stands else ["not_approved"])
 
 
 def is_cleared(ledger: Ledger, attempt: str) -> bool:
-    """Whether who began this attempt makes the call, if the last echo is the first that it sees."""
-    echo = ledger.of(WorkflowEcho)[-1]
-    intent = StepEvent("w", "s", attempt, 0, StepStatus.STARTED, "bank.wire", approval=TERMS)
+    """Whether who began this attempt makes the call, if the last status record is the first that it sees."""
+    status = ledger.of(StatusRecord)[-1]
+    intent = StepEvent("w", "s", attempt, 0, StepStatus.STARTED, "bank.wire", approval=REQUESTED)
     return not check_accepted(
-        intent, StatusView(echo.workflow_offset, echo.epoch, echo.phase, approvals=echo.approvals)
+        intent, StatusView(status.workflow_offset, status.epoch, status.phase, approvals=status.approvals)
     )
 
 
@@ -267,17 +269,17 @@ def test_a_denied_attempt_cannot_use_a_grant_that_another_has_used_since() -> No
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, contract=KEYED)
-    ledger.started("s", KEYED, attempt="early", approval=TERMS)
-    ledger.append(ruling(ledger))
-    ledger.started("s", KEYED, attempt="p1", approval=TERMS)
+    ledger.started("s", KEYED, attempt="early", approval=REQUESTED)
+    ledger.append(resolution(ledger))
+    ledger.started("s", KEYED, attempt="p1", approval=REQUESTED)
     assert (is_cleared(ledger, "early"), is_cleared(ledger, "p1")) == (False, True)
 
 
 def test_a_denied_attempt_stays_denied_however_many_requests_follow() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     for number in range(STATUS_APPROVALS_MAX):
-        request(ledger, replace(TERMS, argument_digest=f"other-{number}"), step=f"t{number}")
+        request(ledger, replace(REQUESTED, argument_digest=f"other-{number}"), step=f"t{number}")
     ledger.now_ms += 5_000
     started(ledger)
     assert not is_cleared(ledger, "p1")
@@ -287,24 +289,24 @@ def test_a_grant_that_was_used_lets_no_other_arguments_through_under_its_key() -
     ledger = Ledger()
     ledger.start(lease_ms=600_000)
     request(ledger, contract=KEYED)
-    ledger.append(ruling(ledger))
-    ledger.started("s", KEYED, approval=TERMS)
-    ledger.started("s", KEYED, attempt="q1", approval=replace(TERMS, argument_digest="d2"))
+    ledger.append(resolution(ledger))
+    ledger.started("s", KEYED, approval=REQUESTED)
+    ledger.started("s", KEYED, attempt="q1", approval=replace(REQUESTED, argument_digest="d2"))
     assert (is_cleared(ledger, "q1"), incidents(ledger)) == (False, ["not_approved"])
 
 
 def test_a_step_that_was_sent_opens_no_second_approval_request() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     request(ledger, attempt="q1")
     assert (state_of(ledger), incidents(ledger)) == ("used", [])
-    assert [(t.state, t.by) for t in ledger.of(WorkflowEcho)[-1].approvals] == [("used", "p1")]
+    assert [(t.state, t.by) for t in ledger.of(StatusRecord)[-1].approvals] == [("used", "p1")]
 
 
 def test_a_duplicate_start_after_the_attempts_end_uses_no_grant() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     ledger.ended("s", StepStatus.NOT_EXECUTED)
     started(ledger)
@@ -314,11 +316,11 @@ def test_a_duplicate_start_after_the_attempts_end_uses_no_grant() -> None:
 @pytest.mark.failure_case("C34")
 def test_a_grant_that_expired_before_the_call_does_not_hold() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     ledger.now_ms += 5_000
     started(ledger)
     assert (state_of(ledger), incidents(ledger)) == ("granted", ["not_approved"])
-    assert "expired" in ledger.of(WorkflowEcho)[-1].approvals[0].reason
+    assert "expired" in ledger.of(StatusRecord)[-1].approvals[0].reason
     ledger.ended("s", StepStatus.NOT_EXECUTED)
     assert incidents(ledger) == []
     request(ledger)
@@ -328,8 +330,8 @@ def test_a_grant_that_expired_before_the_call_does_not_hold() -> None:
 @pytest.mark.failure_case("C34")
 def test_other_arguments_than_were_approved_are_an_incident() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
-    started(ledger, replace(TERMS, argument_digest="d2"))
+    ledger.append(resolution(ledger))
+    started(ledger, replace(REQUESTED, argument_digest="d2"))
     assert incidents(ledger) == ["not_approved"]
 
 
@@ -344,23 +346,23 @@ def test_an_unapproved_call_is_an_incident_only_in_enforce_mode() -> None:
 
 def test_an_operator_may_revoke_a_grant_before_it_is_used() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
-    ledger.append(ruling(ledger, Decision.REJECT, by="cid", reason="fraud"))
+    ledger.append(resolution(ledger))
+    ledger.append(resolution(ledger, Decision.REJECT, by="cid", reason="fraud"))
     assert state_of(ledger) == "rejected"
 
 
 def test_a_rejected_call_stays_rejected_whichever_step_or_epoch_raises_it_again() -> None:
     ledger = asked()
     ledger.savepoint("here")
-    ledger.append(ruling(ledger, Decision.REJECT, reason="too much"))
+    ledger.append(resolution(ledger, Decision.REJECT, reason="too much"))
     request(ledger)
     request(ledger, step="t")
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     assert (state_of(ledger), state_of(ledger, "t"), incidents(ledger)) == ("rejected", "rejected", [])
     ledger.undo_to("here")
     request(ledger, step="u", epoch=1)
     assert state_of(ledger, "u") == "rejected"
-    request(ledger, replace(TERMS, argument_digest="d2"), step="v", epoch=1)
+    request(ledger, replace(REQUESTED, argument_digest="d2"), step="v", epoch=1)
     assert (state_of(ledger, "v"), incidents(ledger)) == ("requested", ["approval"])
 
 
@@ -371,18 +373,18 @@ def test_a_rollback_voids_an_unused_grant_and_closes_open_requests() -> None:
         ledger.savepoint("here")
         request(ledger)
         if granted:
-            ledger.append(ruling(ledger))
+            ledger.append(resolution(ledger))
         ledger.undo_to("here")
         assert incidents(ledger) == []
-        assert ledger.of(WorkflowEcho)[-1].approvals == ()
-        ledger.append(ruling(ledger))
+        assert ledger.of(StatusRecord)[-1].approvals == ()
+        ledger.append(resolution(ledger))
         started(ledger)
         assert incidents(ledger) == ["not_approved"]
 
 
 def test_a_rollback_leaves_the_outcome_of_a_used_grant_unknown() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger))
+    ledger.append(resolution(ledger))
     started(ledger)
     ledger.ended("s", StepStatus.UNKNOWN)
     ledger.report(WorkflowStatus.FAILED)
@@ -396,18 +398,18 @@ def test_a_request_holds_nothing_open() -> None:
         ledger = asked()
         ledger.report(status)
         assert (ledger.workflow.header.phase, incidents(ledger)) == (phase, [])
-        ledger.append(ruling(ledger))
+        ledger.append(resolution(ledger))
         assert state_of(ledger) == "requested"
 
 
 def test_an_approval_survives_a_serialization_round_trip() -> None:
     ledger = asked()
-    ledger.append(ruling(ledger, reason="fine"))
+    ledger.append(resolution(ledger, reason="fine"))
     step = step_of(ledger)
     assert changelog.decode_step(changelog.encode_step(step)) == step
     ledger.crash()
     assert step_of(ledger).approval == step.approval
-    assert ledger.of(WorkflowEcho)[-1].approvals[0].state == "granted"
+    assert ledger.of(StatusRecord)[-1].approvals[0].state == "granted"
     started(ledger)
     assert state_of(ledger) == "used"
 
@@ -429,23 +431,23 @@ def another_process(processed: ProcessedRuntime, **settings: object) -> Runtime:
 
 def request_of(processed: ProcessedRuntime) -> StepEvent:
     """Return what was asked for last."""
-    return [fact for fact in processed.ledger.steps("w") if fact.status is StepStatus.REQUESTED][-1]
+    return [event for event in processed.ledger.steps("w") if event.status is StepStatus.REQUESTED][-1]
 
 
 def decide(
     processed: ProcessedRuntime, decision: Decision = Decision.APPROVE, by: str = "bob", **changes: object
 ) -> None:
-    fact = request_of(processed)
-    assert fact.approval is not None
+    event = request_of(processed)
+    assert event.approval is not None
     fields: dict[str, object] = {
-        "step_id": fact.step_id, "step_epoch": fact.epoch, "argument_digest": fact.approval.argument_digest,
+        "step_id": event.step_id, "step_epoch": event.epoch, "argument_digest": event.approval.argument_digest,
         "version": 1, "expires_at_ms": clock.wall_ms() + 60_000,
     }  # fmt: skip
     processed.ledger.add(Resolution("w", decision, Party.PERSON, by, **(fields | changes)))  # type: ignore[arg-type]
 
 
 def statuses(processed: ProcessedRuntime, tool: str = "bank.wire") -> list[str]:
-    return [fact.status.value for fact in processed.ledger.steps("w") if fact.tool_name == tool]
+    return [event.status.value for event in processed.ledger.steps("w") if event.tool_name == tool]
 
 
 def refused(call: object, *arguments: object) -> NotApproved:
@@ -491,7 +493,7 @@ def test_an_unanswered_call_that_is_repeated_later_finds_the_same_request(proces
         assert wire("acme", 5) == "wired acme"
         refused(wire, "acme", 5)  # a second one, wanted too: asked for by itself
     assert statuses(processed) == ["REQUESTED", "STARTED", "SUCCEEDED", "REQUESTED"]
-    assert len({fact.step_id for fact in processed.ledger.steps("w")}) == 2
+    assert len({event.step_id for event in processed.ledger.steps("w")}) == 2
 
 
 def test_the_approval_comes_days_later_in_another_process(processed: ProcessedRuntime) -> None:
@@ -564,11 +566,11 @@ def test_a_grant_that_expires_before_the_intent_is_written_is_not_used(processed
         decide(processed, expires_at_ms=clock.wall_ms() + 60_000)
         write = processed.ledger.write
 
-        def late(fact: StepEvent | WorkflowEvent) -> Write:
+        def late(event: StepEvent | WorkflowEvent) -> Write:
             now_ms = clock.wall_ms
             clock.wall_ms = lambda: now_ms() + 60_000
             try:
-                return write(fact)
+                return write(event)
             finally:
                 clock.wall_ms = now_ms
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from tests.support.parent_child_builders import GRACE_MS, TERMS, parent_with_child, time_passes
+from tests.support.parent_child_builders import CONFIG, GRACE_MS, parent_with_child, time_passes
 from tests.support.parent_child_cluster import BOOK, PAY, SHIP, TOPICS, ParentChildCluster
 from tests.support.partition_ledger import Ledger, contract_of
 
@@ -120,7 +120,7 @@ def test_a_rollback_to_a_savepoint_undoes_the_children_started_after_it() -> Non
     made.settle()
     assert made.undone == ["pay"]
     assert (made.phase("p"), made.phase("d"), made.phase("g")) == ("RUNNING", "RUNNING", "COMPENSATED")
-    assert made.echo("p").open_undos == 0
+    assert made.status("p").open_undos == 0
 
 
 # --- requests and answers -----------------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ def test_a_processor_that_died_before_its_checkpoint_asks_and_answers_again(kill
         if each is not engine:
             made.settle(only=lambda partition, mine=each: partition in mine.partitions)  # type: ignore[misc]
     for partition in engine.partitions:
-        while engine.fold_next(partition):
+        while engine.apply_next(partition):
             while engine.send_next(partition):
                 pass
     made.crash(killed)
@@ -183,7 +183,7 @@ def test_an_answer_for_an_earlier_use_of_the_id_is_not_taken_for_this_one() -> N
     made, announced = parent_with_child()
     made.failed("p")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
-    stray = WorkflowEvent(
+    orphan = WorkflowEvent(
         "p",
         0,
         WorkflowStatus.CHILD_CLOSED,
@@ -193,7 +193,7 @@ def test_an_answer_for_an_earlier_use_of_the_id_is_not_taken_for_this_one() -> N
         closed_as="COMPENSATED",
         attributes={CHILD_STARTED_OFFSET: str(announced + 1), "as_of": "99"},
     )
-    made.add(stray)
+    made.add(orphan)
     made.settle(only=lambda partition: partition != made.partition_of("d"))
     assert made.undone == ["pay"]
     made.settle()
@@ -221,15 +221,15 @@ def test_an_outdated_answer_is_ignored() -> None:
     assert made.phase("p") == "TURNED"
 
 
-@pytest.mark.parametrize("unborn_first", [False, True])
-def test_a_never_started_answer_does_not_override_a_child_that_waits_for_an_operator(unborn_first: bool) -> None:
+@pytest.mark.parametrize("placeholder_first", [False, True])
+def test_a_never_started_answer_does_not_override_a_child_that_waits_for_an_operator(placeholder_first: bool) -> None:
     """Seen beside seed 117309158: the child was resumed behind the request, and both answer its repeats."""
     parent = Ledger()
     parent.start()
     announced = parent.append(WorkflowEvent("w", 0, WorkflowStatus.CHILD_STARTED, child_workflow_id="d"))
     parent.report(WorkflowStatus.FAILED)
     answers = [("TURNED", {"as_of": "45"}), ("COMPENSATED", {"as_of": "54", "unborn": "true"})]
-    for closed_as, told in reversed(answers) if unborn_first else answers:
+    for closed_as, told in reversed(answers) if placeholder_first else answers:
         answer = WorkflowEvent("w", 0, WorkflowStatus.CHILD_CLOSED, writer=Party.PROCESSOR, child_workflow_id="d")
         parent.append(replace(answer, closed_as=closed_as, attributes={CHILD_STARTED_OFFSET: str(announced), **told}))
     assert (parent.phase, parent.incidents()) == ("TURNED", {"child_waits": "OPEN"})
@@ -422,7 +422,7 @@ def test_a_new_owner_replays_a_child_that_awaits_replay() -> None:
     made.failed("p")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
     engine, partition = made.engines[1], made.partition_of("d")
-    while engine.fold_next(partition):
+    while engine.apply_next(partition):
         pass
     assert engine.checkpoint(partition)
     made.crash(1)
@@ -444,8 +444,8 @@ def test_a_child_whose_rollback_is_requested_before_it_starts_is_rolled_back_at_
     assert made.held("d") is None  # nothing that an agent or a person would be told of
     asked = made.start("d", parent="p", announced=announced)
     made.settle()
-    echo = made.echo("d")
-    assert (echo.phase.value, echo.workflow_offset, echo.answers_offset) == ("COMPENSATED", asked, asked)
+    status = made.status("d")
+    assert (status.phase.value, status.workflow_offset, status.answers_offset) == ("COMPENSATED", asked, asked)
     made.did("d", "ship", SHIP)  # an agent that did not look
     made.settle()
     assert made.undone == ["book", "ship"]
@@ -459,10 +459,10 @@ def test_a_child_that_starts_during_the_search_for_it_is_rolled_back_at_its_star
     made.failed("p")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
     engine, partition = made.engines[1], made.partition_of("d")
-    while engine.fold_next(partition):
+    while engine.apply_next(partition):
         pass
     made.start("d", parent="p", announced=announced)
-    while engine.fold_next(partition):
+    while engine.apply_next(partition):
         pass
     made.settle()
     assert (made.phase("p"), made.phase("d")) == ("COMPENSATED", "COMPENSATED")
@@ -480,11 +480,11 @@ def test_a_resume_during_the_search_for_its_announcement_is_rolled_back() -> Non
     made.report("p", WorkflowStatus.ROLLBACK_REQUESTED, savepoint="s")
     made.settle(only=lambda partition: partition != made.partition_of("d"))
     engine, partition = made.engines[1], made.partition_of("d")
-    while engine.fold_next(partition):
+    while engine.apply_next(partition):
         pass
     made.start("d", parent="p", announced=second, resumes=True)
     made.starts["d"] = begun
-    while engine.fold_next(partition):
+    while engine.apply_next(partition):
         pass
     made.settle()
     assert (made.phase("d"), made.undone) == ("COMPENSATED", ["ship"])
@@ -497,7 +497,7 @@ def test_an_unrelated_workflow_with_the_same_id_is_left_alone() -> None:
     theirs = made.starts["d"]
     made.start("p")
     announced = made.announce("p", "d")
-    made.start("d", parent="p", announced=announced)  # refused: the echo says so
+    made.start("d", parent="p", announced=announced)  # refused: the status record says so
     made.failed("p")
     made.settle()
     held = made.held("d")
@@ -508,7 +508,7 @@ def test_an_unrelated_workflow_with_the_same_id_is_left_alone() -> None:
     made.starts["d"] = theirs
     made.add(WorkflowEvent("d", 0, WorkflowStatus.HEARTBEAT))
     made.settle()
-    assert held.header.applied_to > theirs  # facts that name no start are still its own
+    assert held.header.applied_to > theirs  # events that name no start are still its own
 
 
 def test_a_child_resumed_in_its_parent_is_one_child() -> None:
@@ -530,7 +530,7 @@ def test_a_child_resumed_in_its_parent_is_one_child() -> None:
 
 
 def test_a_parents_requests_are_stored_the_same_in_any_order_of_repeats() -> None:
-    """Seen by the simulation (seed 8157280): a child that is folded again hears a request first which came second."""
+    """Seen by the simulation (seed 8157280): a child that is replayed hears a request first which came second."""
     made, first = parent_with_child()
     second = made.announce("p", "d")
     begun = made.starts["d"]
@@ -538,7 +538,9 @@ def test_a_parents_requests_are_stored_the_same_in_any_order_of_repeats() -> Non
     made.starts["d"] = begun
     made.failed("p")
     made.settle()
-    for request in sorted(made.requests("d"), key=lambda fact: int_attribute(fact, CHILD_STARTED_OFFSET), reverse=True):
+    for request in sorted(
+        made.requests("d"), key=lambda event: int_attribute(event, CHILD_STARTED_OFFSET), reverse=True
+    ):
         made.add(request)
     made.settle()
     held = made.held("d")
@@ -548,7 +550,7 @@ def test_a_parents_requests_are_stored_the_same_in_any_order_of_repeats() -> Non
 
 
 def test_a_child_whose_announcement_could_not_be_read_at_first_is_undone_all_the_same() -> None:
-    made = ParentChildCluster(TERMS)
+    made = ParentChildCluster(CONFIG)
     made.start("p")
     unread = made.broker.append(TOPICS.ledger, key=b"p", value=b"junk").offset
     made.start("d", parent="p", announced=unread)
@@ -592,12 +594,12 @@ def test_a_child_whose_events_have_expired_is_an_incident_and_a_loss() -> None:
     assert made.phase("p") == "TURNED"
     assert made.incidents("d") == {"child_gone": "OPEN"}
     assert made.incidents("p") == {"child_waits": "OPEN"}
-    request = next(f for f in made.facts("d") if isinstance(f, WorkflowEvent) and f.writer is Party.PARENT)
+    request = next(f for f in made.events("d") if isinstance(f, WorkflowEvent) and f.writer is Party.PARENT)
     assert encode(request)
     offset = next(
         r.offset for r in made.broker.read("amends.ledger", partition) if r.key == b"d" and r.value == encode(request)
     )
-    ruling = Resolution(
+    resolution = Resolution(
         "d",
         Decision.ACCEPT_LOSS,
         Party.PERSON,
@@ -605,7 +607,7 @@ def test_a_child_whose_events_have_expired_is_an_incident_and_a_loss() -> None:
         workflow_offset=offset,
         attributes={"incident_kind": "child_gone"},
     )
-    made.add(ruling)
+    made.add(resolution)
     made.settle()
     assert made.answers("p") == ["TURNED", "CLOSED_WITH_LOSS"]
     assert made.phase("p") == "CLOSED_WITH_LOSS"

@@ -23,7 +23,7 @@ from amends.schemas.commands import Incident, UndoCommand
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     ShownUndo,
@@ -333,8 +333,8 @@ def test_a_clock_that_jumped_an_hour_ahead_and_back_stops_no_timer() -> None:
     tenure = OwnedPartition(0, Partition(0, PartitionConfig()), 0)
     then_ms, offsets = 1_000_000, count()
 
-    def append(fact: Fact, at_ms: int) -> None:
-        tenure.take(Entry(next(offsets), at_ms, fact.workflow_id.encode(), encode(fact)))
+    def append(event: LedgerEvent, at_ms: int) -> None:
+        tenure.take(Entry(next(offsets), at_ms, event.workflow_id.encode(), encode(event)))
 
     proposals = 0
     append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS), then_ms)
@@ -343,9 +343,9 @@ def test_a_clock_that_jumped_an_hour_ahead_and_back_stops_no_timer() -> None:
         if passed_ms == 5_000:
             append(WorkflowEvent("other", 0, WorkflowStatus.SUCCEEDED), then_ms + passed_ms)
         tenure.saw_time(then_ms + passed_ms)
-        for number, emission in tenure.emissions(then_ms + passed_ms, timers=True):
+        for number, output in tenure.take_outputs(then_ms + passed_ms, timers=True):
             tenure.confirm(number)
-            found = decode(emission.value)
+            found = decode(output.value)
             if isinstance(found, Timeout):
                 proposals += 1
                 append(found, then_ms + passed_ms)
@@ -365,8 +365,8 @@ def test_an_owned_partition_tracks_its_state_machines_next_due_time() -> None:
     entries: list[Entry] = []
     seen: list[int | None] = []
 
-    def append(fact: Fact, at_ms: int) -> None:
-        entries.append(Entry(next(offsets), at_ms, fact.workflow_id.encode(), encode(fact)))
+    def append(event: LedgerEvent, at_ms: int) -> None:
+        entries.append(Entry(next(offsets), at_ms, event.workflow_id.encode(), encode(event)))
         tenure.take(entries[-1])
 
     def look() -> None:
@@ -375,7 +375,7 @@ def test_an_owned_partition_tracks_its_state_machines_next_due_time() -> None:
 
     late_ms = then_ms + 400_000
     look()
-    for fact, at_ms in (
+    for event, at_ms in (
         (WorkflowEvent("w", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS), then_ms),
         (WorkflowEvent("w", 0, WorkflowStatus.SUCCEEDED), then_ms + 1),
         (WorkflowEvent("v", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS), then_ms + 2),
@@ -383,12 +383,12 @@ def test_an_owned_partition_tracks_its_state_machines_next_due_time() -> None:
         (WorkflowEvent("other", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS), late_ms),
         (rolled_back("w", 0), late_ms + 1),  # of one that was forgotten
     ):
-        append(fact, at_ms)
+        append(event, at_ms)
         look()
-        tenure.emissions(at_ms, timers=True)
+        tenure.take_outputs(at_ms, timers=True)
         look()
     assert seen[-1] == 0, "it wants something read again"
-    stretch = tenure.refolding()
+    stretch = tenure.next_replay()
     look()
     assert stretch is not None
     if stretch.from_ms is not None:
@@ -398,7 +398,7 @@ def test_an_owned_partition_tracks_its_state_machines_next_due_time() -> None:
         stretch.take(entry)
     append(rolled_back("v", 2), late_ms + 2)  # the next to be read again, once this is done
     look()
-    tenure.refolded(stretch)
+    tenure.finish_replay(stretch)
     look()
     assert seen[-1] == 0 != seen[-2]
 
@@ -434,10 +434,10 @@ def test_a_megabyte_key_creates_no_workflow_and_is_not_copied_to_the_incident(ra
     ledger.checkpoint()
     assert ledger.incidents() == {"unreadable": "OPEN"}
     assert set(ledger.changelog) <= {PARTITION_KEY}
-    assert {emission.topic for emission in ledger.raw} == {"dlq.amends.ledger", "amends.incidents"}
-    for emission in ledger.raw:
-        if emission.topic == "amends.incidents":
-            assert len(emission.value or b"") + len(emission.key or b"") < 10_000
+    assert {output.topic for output in ledger.raw} == {"dlq.amends.ledger", "amends.incidents"}
+    for output in ledger.raw:
+        if output.topic == "amends.incidents":
+            assert len(output.value or b"") + len(output.key or b"") < 10_000
 
 
 @pytest.mark.parametrize("name", ["step_id", "attempt", "traceparent"])

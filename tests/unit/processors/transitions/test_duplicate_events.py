@@ -63,8 +63,8 @@ def test_an_unexecuted_resend_is_uncounted_once_however_often_it_is_reported() -
     ledger.report(WorkflowStatus.FAILED)
     for attempt in ("c1", "c2"):
         for status in (StepStatus.STARTED, StepStatus.UNKNOWN if attempt == "c1" else StepStatus.NOT_EXECUTED):
-            fact = StepEvent("w", "keyed", attempt, 1, status, "keyed", writer=Party.COMPENSATOR)
-            ledger.append(fact)
+            event = StepEvent("w", "keyed", attempt, 1, status, "keyed", writer=Party.COMPENSATOR)
+            ledger.append(event)
     ledger.append(StepEvent("w", "keyed", "c2", 1, StepStatus.NOT_EXECUTED, "keyed", writer=Party.COMPENSATOR))
     assert ledger.step("keyed").reconciliation.resends == 1
 

@@ -9,7 +9,7 @@ from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
 
 from amends.producers.model.effects import StatusView
 from amends.producers.model.rollback_report import build_rollback_report
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Party, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import (
@@ -253,11 +253,11 @@ def test_a_workflow_that_awaits_an_agent_shows_since_when_and_is_an_incident_onl
     ledger.wait(500)
     failed_at_ms = ledger.now_ms
     ledger.report(WorkflowStatus.FAILED)
-    vacant = ledger.of(WorkflowEcho)[-1]
+    vacant = ledger.of(StatusRecord)[-1]
     assert (vacant.phase, vacant.vacant_since_ms, vacant.incidents_open) == ("RUNNING", failed_at_ms, 0)
     assert vacant.story.startswith("waits for an agent: ")
     ledger.start(on_existing="resume")
-    assert ledger.of(WorkflowEcho)[-1].vacant_since_ms == 0
+    assert ledger.of(StatusRecord)[-1].vacant_since_ms == 0
     ledger.workflow_id = "at-once"
     policy = encode_policy(dataclasses.replace(FINISH, finish_attempts_max=0))
     ledger.append(WorkflowEvent("at-once", 0, WorkflowStatus.STARTED, lease_ms=LEASE_MS, policy=policy))
@@ -292,10 +292,10 @@ def test_the_original_agent_may_itself_continue_past_the_pivot(ledger: Ledger) -
     assert ledger.workflow.header.lease.awaits_agent
     ledger.report(WorkflowStatus.HEARTBEAT, epoch=1)  # its heart knows of the epoch before it does
     assert ledger.workflow.header.lease.awaits_agent
-    assert ledger.of(WorkflowEcho)[-1].vacant_since_ms > 0
+    assert ledger.of(StatusRecord)[-1].vacant_since_ms > 0
     ledger.did("book", BOOK, epoch=1)
     assert not ledger.workflow.header.lease.awaits_agent
-    assert ledger.of(WorkflowEcho)[-1].vacant_since_ms == 0, "people are told to begin a second agent"
+    assert ledger.of(StatusRecord)[-1].vacant_since_ms == 0, "people are told to begin a second agent"
     ledger.report(WorkflowStatus.SUCCEEDED, epoch=1)
     before = len(ledger.entries)
     ledger.wait(FINISH.finish_within_ms + LEASE_MS, step_ms=5_000)
@@ -355,7 +355,7 @@ def test_a_deadline_during_a_rollback_to_a_savepoint_hides_no_accepted_loss(ledg
     ledger.resolve("reminder", Decision.ACCEPT_LOSS, writer=Party.PERSON)
     ledger.wait(6_000)
     ledger.undone("book")
-    status = ledger.of(WorkflowEcho)[-1]
+    status = ledger.of(StatusRecord)[-1]
     assert (status.epoch, status.open_undos) == (2, 0)
     assert ("reminder", "not undone: the loss was accepted") in [(s.tool_name, s.fate) for s in status.steps]
     assert not build_rollback_report("sent", StatusView(0, 2, status.phase, steps=status.steps)).is_undone

@@ -37,7 +37,7 @@ def test_a_workflow_that_succeeds_undoes_nothing() -> None:
     ledger.report(WorkflowStatus.SUCCEEDED)
     ledger.wait(10 * LEASE_MS)
     assert ledger.phase == "SUCCEEDED"
-    assert ledger.echoes() == ["RUNNING", "SUCCEEDED"]
+    assert ledger.published_phases() == ["RUNNING", "SUCCEEDED"]
     assert ledger.commanded() == []
 
 
@@ -50,7 +50,7 @@ def test_a_failed_workflow_is_undone_last_step_first_in_one_batch() -> None:
     ledger.undone("stock")
     ledger.undone("pay")
     assert ledger.phase == "COMPENSATED"
-    assert ledger.echoes() == ["RUNNING", "TURNED", "COMPENSATED"]
+    assert ledger.published_phases() == ["RUNNING", "TURNED", "COMPENSATED"]
 
 
 @pytest.mark.failure_case("C11")
@@ -386,10 +386,10 @@ def test_a_command_is_repeated_until_a_compensator_starts_it() -> None:
     ledger.start()
     ledger.did("pay", PAY)
     ledger.report(WorkflowStatus.FAILED)
-    ledger.wait(ledger.terms.command_repeat_ms * 3)
+    ledger.wait(ledger.config.command_repeat_ms * 3)
     assert ledger.commanded() == [[("pay", 0, 0)]] * 4
     ledger.undo("pay", UndoStatus.STARTED)
-    ledger.wait(ledger.terms.command_repeat_ms * 3)
+    ledger.wait(ledger.config.command_repeat_ms * 3)
     assert len(ledger.commanded()) == 4
 
 
@@ -521,7 +521,7 @@ def test_output_records_stay_under_the_size_limit_whatever_others_wrote() -> Non
     ledger.undo("pay-59", UndoStatus.STARTED)
     ledger.append(UndoEvent("w", "pay-59", 0, 0, UndoStatus.FAILED, "o", retryable=False, error=error))
     assert ledger.incidents() == {"undo_failed": "OPEN"}
-    assert max(len(emission.value or b"") for emission in ledger.raw) < 900_000
+    assert max(len(output.value or b"") for output in ledger.raw) < 900_000
 
 
 def test_a_lane_that_does_not_exist_is_an_incident_and_other_workflows_go_on() -> None:
@@ -538,7 +538,7 @@ def test_a_start_with_the_lane_closes_its_incident_and_commands_what_waited() ->
     ledger.start()
     ledger.did("pay", contract_of("pay", lane="late"))
     ledger.report(WorkflowStatus.FAILED)
-    ledger.terms = PartitionConfig(lanes=frozenset({"default", "late"}))
+    ledger.config = PartitionConfig(lanes=frozenset({"default", "late"}))
     ledger.crash()
     assert ledger.incidents() == {"lane_missing": "CLOSED"}
     assert ledger.commanded() == [[("pay", 0, 0)]]

@@ -9,7 +9,7 @@ from tests.support.partition_ledger import LEASE_MS, Ledger, contract_of
 from amends.processors.model.state.header import Header, RollbackDetails, StoredRollback
 from amends.processors.store.changelog import decode_header, encode_header
 from amends.schemas.attributes.workflows import BEHIND
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.contract import Effect, Idempotency
 from amends.schemas.facts import Decision, Party, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import Around, Policy, encode_policy
@@ -46,13 +46,13 @@ def test_only_what_came_after_the_savepoint_is_undone(ledger: Ledger) -> None:
 
 def test_a_rollback_request_in_an_ended_epoch_gets_the_status_as_of_that_request(ledger: Ledger) -> None:
     """Seen by the simulation (seed 6008088): two processes of one workflow went back to one savepoint. The second heard
-    an echo of the first one's turn, and was told that its own call had been undone, which came between the two."""
+    of the first one's rollback, and was told that its own call had been undone, which came between the two."""
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.undone("book")
     ledger.did("late", BOOK)
     asked_at = ledger.undo_to("paid")
-    told = ledger.of(WorkflowEcho)[-1]
+    told = ledger.of(StatusRecord)[-1]
     assert (told.epoch, told.folded_to, told.open_undos) == (1, asked_at, 1)
 
 
@@ -67,7 +67,7 @@ def test_a_workflow_undone_to_a_savepoint_goes_on_and_succeeds(ledger: Ledger) -
 
 
 def test_a_savepoint_that_is_redelivered_after_later_calls_keeps_its_position(ledger: Ledger) -> None:
-    """Facts come at least once: what was called between the two would stand, and its agent believe it undone."""
+    """Events come at least once: what was called between the two would stand, and its agent believe it undone."""
     ledger.start()
     ledger.did("charge", CHARGE)
     taken = WorkflowEvent("w", 0, WorkflowStatus.SAVEPOINT, savepoint="paid", attributes={BEHIND: "2"})
@@ -98,7 +98,7 @@ def beats_for(ledger: Ledger, instance: str, ms: int, *, epoch: int) -> None:
 
 
 def test_an_agent_that_has_not_seen_its_new_epoch_is_alive(ledger: Ledger) -> None:
-    """It has asked for the undoing, and the fold, which was down, tells it late."""
+    """It has asked for the undoing, and the processor, which was down, tells it late."""
     ledger.append(WorkflowEvent("w", 0, WorkflowStatus.STARTED, agent_id="a", instance="p1", lease_ms=LEASE_MS))
     ledger.did("charge", CHARGE)
     ledger.savepoint("paid")
@@ -141,16 +141,16 @@ def test_the_status_names_a_kept_step_that_was_resent_after_the_savepoint(ledger
     ledger.did("charge", keyed)
     ledger.savepoint("paid")
     ledger.undo_to("paid")
-    assert ledger.of(WorkflowEcho)[-1].spared == ()
+    assert ledger.of(StatusRecord)[-1].spared == ()
     if sent:
         ledger.started("charge", keyed, attempt="zombie")
     ledger.ended("charge", StepStatus.NOT_EXECUTED, attempt="zombie")
-    told = ledger.of(WorkflowEcho)[-1]
+    told = ledger.of(StatusRecord)[-1]
     assert told.spared == (ledger.step("charge").step_id,)
     ledger.did("book", BOOK, epoch=1)
-    assert ledger.of(WorkflowEcho)[-1] is told
+    assert ledger.of(StatusRecord)[-1] is told
     ledger.report(WorkflowStatus.FAILED, epoch=1)
-    assert ledger.of(WorkflowEcho)[-1].spared == ()
+    assert ledger.of(StatusRecord)[-1].spared == ()
 
 
 @pytest.mark.parametrize("written", [True, False])
@@ -165,7 +165,7 @@ def test_the_status_names_a_kept_step_with_an_unacknowledged_intent(ledger: Ledg
     ledger.ended("charge", StepStatus.SUCCEEDED)
     ledger.savepoint("paid")
     ledger.undo_to("paid")
-    assert ledger.of(WorkflowEcho)[-1].spared == (ledger.step("charge").step_id,)
+    assert ledger.of(StatusRecord)[-1].spared == (ledger.step("charge").step_id,)
 
 
 @pytest.mark.failure_case("C14")
@@ -396,21 +396,21 @@ def test_a_finished_workflow_can_be_contained_back_to_a_savepoint(ledger: Ledger
 
 
 def test_a_crash_at_any_point_of_a_savepoint_changes_nothing() -> None:
-    facts = Ledger()
-    paid_then_booked(facts)
-    facts.undo_to("paid")
-    facts.undo("book", UndoStatus.STARTED)
-    facts.undo("book", UndoStatus.UNDONE)
-    facts.did("book-again", BOOK, epoch=1)
-    facts.savepoint("later", epoch=1)
-    straight = (facts.workflow.header, facts.workflow.steps)
-    for end in range(1, len(facts.entries)):
+    events = Ledger()
+    paid_then_booked(events)
+    events.undo_to("paid")
+    events.undo("book", UndoStatus.STARTED)
+    events.undo("book", UndoStatus.UNDONE)
+    events.did("book-again", BOOK, epoch=1)
+    events.savepoint("later", epoch=1)
+    straight = (events.workflow.header, events.workflow.steps)
+    for end in range(1, len(events.entries)):
         again = Ledger()
-        for entry in facts.entries[:end]:
+        for entry in events.entries[:end]:
             again.entries.append(entry)
             again.partition.apply_record(entry)
         again.crash()
-        for entry in facts.entries[end:]:
+        for entry in events.entries[end:]:
             again.entries.append(entry)
             again.partition.apply_record(entry)
         assert (again.workflow.header, again.workflow.steps) == straight
@@ -440,10 +440,10 @@ def test_an_old_header_without_stored_rollbacks_means_a_full_rollback() -> None:
 def test_the_status_shows_when_a_partial_rollback_is_closed_and_each_steps_outcome(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
-    first = ledger.of(WorkflowEcho)[-1]
+    first = ledger.of(StatusRecord)[-1]
     assert (first.epoch, first.open_undos, first.dead_undos, first.savepoint) == (1, 1, 0, "paid")
     ledger.undone("book")
-    last = ledger.of(WorkflowEcho)[-1]
+    last = ledger.of(StatusRecord)[-1]
     assert (last.open_undos, last.dead_undos) == (0, 0)
     assert [(s.tool_name, s.fate, s.is_open) for s in last.steps] == [("book", "undone", False)]
     assert "- book: undone" in last.story
@@ -455,7 +455,7 @@ def test_the_status_shows_which_steps_wait_for_an_operator(ledger: Ledger) -> No
     ledger.savepoint("begun")
     ledger.did("mail", contract_of("mail", effect=Effect.IRREVERSIBLE, undo=None))
     ledger.undo_to("begun")
-    last = ledger.of(WorkflowEcho)[-1]
+    last = ledger.of(StatusRecord)[-1]
     assert (last.open_undos, last.dead_undos) == (0, 1)
     assert last.steps[0].is_open
     assert "NOT undone: a person must decide" in last.story
@@ -469,18 +469,18 @@ def test_an_agent_continues_while_a_halt_leaves_steps_to_an_operator(ledger: Led
     effect = Effect.IRREVERSIBLE if policy.before_irreversible is Around.HALT else Effect.COMPENSABLE
     ledger.did("mail", contract_of("mail", effect=effect, undo=None))
     ledger.undo_to("begun")
-    last = ledger.of(WorkflowEcho)[-1]
+    last = ledger.of(StatusRecord)[-1]
     assert (last.open_undos, last.dead_undos) == (0, 1)
     assert [(s.tool_name, s.is_open) for s in last.steps] == [("mail", True), ("charge", True)]
     ledger.resolve("mail", Decision.ACCEPT_LOSS, writer=Party.PERSON)
-    assert ledger.of(WorkflowEcho)[-1].open_undos == 1
+    assert ledger.of(StatusRecord)[-1].open_undos == 1
 
 
 def test_the_status_names_the_range_of_each_rollback(ledger: Ledger) -> None:
     paid_then_booked(ledger)
     ledger.undo_to("paid")
     ledger.start(on_existing="resume")
-    (turn,) = ledger.of(WorkflowEcho)[-1].turns
+    (turn,) = ledger.of(StatusRecord)[-1].turns
     assert (turn.epoch, turn.offset) == (0, ledger.workflow.header.rollback.savepoints[0].offset)
 
 
@@ -493,7 +493,7 @@ def test_the_report_lists_only_the_steps_of_the_last_rollback(ledger: Ledger) ->
     ledger.undo_to("b")
     ledger.undone("book")
     ledger.undo_to("a", epoch=1)
-    assert [s.tool_name for s in ledger.of(WorkflowEcho)[-1].steps] == ["charge"]
+    assert [s.tool_name for s in ledger.of(StatusRecord)[-1].steps] == ["charge"]
 
 
 def test_progress_of_a_full_rollback_publishes_no_extra_status_records(ledger: Ledger) -> None:
@@ -501,4 +501,4 @@ def test_progress_of_a_full_rollback_publishes_no_extra_status_records(ledger: L
     ledger.report(WorkflowStatus.FAILED)
     ledger.undone("book")
     ledger.undone("charge")
-    assert ledger.echoes() == ["RUNNING", "TURNED", "COMPENSATED"]
+    assert ledger.published_phases() == ["RUNNING", "TURNED", "COMPENSATED"]

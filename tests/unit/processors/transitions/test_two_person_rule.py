@@ -23,9 +23,9 @@ from amends.schemas.attributes.decisions import KIND
 from amends.schemas.commands import Incident, Phase
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import (
-    ApprovalTerms,
     Decision,
     Party,
+    RequestedApproval,
     Resolution,
     StepEvent,
     StepStatus,
@@ -67,11 +67,11 @@ def decides(ledger: Ledger, who: str, decision: Decision, arguments: bytes | Non
     """What `amends incidents resolve` does."""
     resolution = IncidentDecision(decision, who, "looked at it", arguments=arguments)
     found = list_entries(ledger)
-    unread = [item.offset for item in found if item.fact is None]
-    for fact in build_resolutions(
+    unread = [item.offset for item in found if item.event is None]
+    for event in build_resolutions(
         incident_of(ledger), resolution, phase=Phase.TURNED, entries=found, unread=unread, now_ms=1
     ):
-        ledger.append(fact)
+        ledger.append(event)
 
 
 def state(ledger: Ledger) -> UndoState:
@@ -100,19 +100,19 @@ def test_a_repeated_decision_by_the_same_operator_counts_once_and_says_so(again:
     with pytest.raises(Refused, match="takes effect once a second operator confirms it"):
         decides(ledger, again, Decision.ACCEPT_LOSS)
     told = len(ledger.of(Incident))
-    for fact in (
+    for event in (
         Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, again, step_id="pay", version=1),
         Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "ann", step_id="pay", version=1, approved_by=again),
     ):
-        ledger.append(fact)
+        ledger.append(event)
     assert (state(ledger), len(ledger.of(Incident))) == (UndoState.DEAD, told)
 
 
 def test_one_event_that_names_two_operators_counts_as_one() -> None:
     ledger = given_up(begun())
-    fact = Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "ann", step_id="pay", version=1, approved_by="bob")
-    ledger.append(fact)
-    ledger.append(fact)
+    event = Resolution("w", Decision.ACCEPT_LOSS, Party.PERSON, "ann", step_id="pay", version=1, approved_by="bob")
+    ledger.append(event)
+    ledger.append(event)
     assert state(ledger) is UndoState.DEAD
 
 
@@ -238,7 +238,7 @@ def asked() -> Ledger:
             StepStatus.REQUESTED,
             "mail",
             side_effect_classification=Effect.IRREVERSIBLE,
-            approval=ApprovalTerms("digest", requested_by="carol"),
+            approval=RequestedApproval("digest", requested_by="carol"),
         )
     )
     return ledger
@@ -248,10 +248,10 @@ def approves(ledger: Ledger, who: str) -> str:
     """What `amends approvals approve` does; return why it would not."""
     request = parse_approval_request(incident_of(ledger))
     assert isinstance(request, PendingApproval)
-    fact = build_approval_decision(request, Decision.APPROVE, who, "looked at it", ledger.now_ms, 60_000)
-    why = why_decision_has_no_effect(request, fact, None, ledger.now_ms, request.short_id)
+    event = build_approval_decision(request, Decision.APPROVE, who, "looked at it", ledger.now_ms, 60_000)
+    why = why_decision_has_no_effect(request, event, None, ledger.now_ms, request.short_id)
     if not why:
-        ledger.append(fact)
+        ledger.append(event)
     return why
 
 

@@ -52,27 +52,27 @@ TAKEN = Failure(ACCEPTED, "202")
 
 
 @dataclass
-class FoldedLedger:
-    """A ledger whose facts the real fold takes."""
+class AppliedLedger:
+    """A ledger whose events the real processor takes."""
 
-    fold: Ledger = field(default_factory=Ledger)
+    processor: Ledger = field(default_factory=Ledger)
     write: Write | None = None  # in place of an acknowledgement
     unreadable: bool = False
     is_cut: bool = False
     written: list[Resolution | UndoEvent] = field(default_factory=list)
 
-    async def write_async(self, fact: Resolution | UndoEvent, /) -> Write:
+    async def write_async(self, event: Resolution | UndoEvent, /) -> Write:
         if self.write is not None:
             return self.write
-        self.written.append(fact)
-        return Acknowledged(self.fold.append(fact))
+        self.written.append(event)
+        return Acknowledged(self.processor.append(event))
 
     def history(self, workflow_id: str, from_offset: int, to_offset: int) -> History:
         if self.unreadable:
             raise LedgerUnavailable("no broker")
         if self.is_cut:
             raise HistoryGone("by retention")
-        found = self.fold.entries[from_offset : to_offset + 1]
+        found = self.processor.entries[from_offset : to_offset + 1]
         return tuple((e.offset, decode(e.value or b"")) for e in found)  # type: ignore[misc]
 
     def close(self) -> None: ...
@@ -84,27 +84,27 @@ def contract(*, undo: Idempotency = Idempotency.NEITHER) -> Contract:
     return dataclasses.replace(made, undo=dataclasses.replace(made.undo, arguments={"charge": "output.id"}))
 
 
-def taken_call(*, finishing: bool = True) -> FoldedLedger:
+def taken_call(*, finishing: bool = True) -> AppliedLedger:
     """A workflow that waits for its one call, which the remote took: STARTED stands at 1."""
-    ledger = FoldedLedger()
-    ledger.fold.start()
-    ledger.fold.started("t", contract(), undo_arguments=None)
-    ledger.fold.ended("t", StepStatus.UNKNOWN, error=TAKEN)
-    ledger.fold.report(WorkflowStatus.SUCCEEDED if finishing else WorkflowStatus.FAILED)
+    ledger = AppliedLedger()
+    ledger.processor.start()
+    ledger.processor.started("t", contract(), undo_arguments=None)
+    ledger.processor.ended("t", StepStatus.UNKNOWN, error=TAKEN)
+    ledger.processor.report(WorkflowStatus.SUCCEEDED if finishing else WorkflowStatus.FAILED)
     return ledger
 
 
-def taken_undo() -> FoldedLedger:
-    ledger = FoldedLedger()
-    ledger.fold.start()
-    ledger.fold.did("t", contract())
-    ledger.fold.report(WorkflowStatus.FAILED)
-    ledger.fold.undo("t", UndoStatus.STARTED, owner="delivery")
-    ledger.fold.append(UndoEvent("w", "t", 0, 0, UndoStatus.UNKNOWN, "delivery", error=TAKEN))
+def taken_undo() -> AppliedLedger:
+    ledger = AppliedLedger()
+    ledger.processor.start()
+    ledger.processor.did("t", contract())
+    ledger.processor.report(WorkflowStatus.FAILED)
+    ledger.processor.undo("t", UndoStatus.STARTED, owner="delivery")
+    ledger.processor.append(UndoEvent("w", "t", 0, 0, UndoStatus.UNKNOWN, "delivery", error=TAKEN))
     return ledger
 
 
-def door(ledger: FoldedLedger) -> CallbackDoor:
+def door(ledger: AppliedLedger) -> CallbackDoor:
     return CallbackDoor(ledger, SETTINGS, now_ms=lambda: NOW_MS)
 
 
@@ -207,42 +207,42 @@ async def test_a_present_callback_resolves_an_accepted_call_with_its_output() ->
     ledger = taken_call()
     body = callback_body(outcome="present", output={"id": "ch_1"}, external_resource_ids={"charge": "ch_1"})
     assert await Post(body).to(door(ledger)) == 204
-    assert ledger.fold.phase == "SUCCEEDED"
-    assert ledger.fold.step("t").undo_arguments == b'{"charge":"ch_1"}'
-    (fact,) = ledger.written
-    assert isinstance(fact, Resolution)
-    assert (fact.by, fact.attempts, fact.workflow_offset) == ("callback msg_1", ("p1",), 0)
+    assert ledger.processor.phase == "SUCCEEDED"
+    assert ledger.processor.step("t").undo_arguments == b'{"charge":"ch_1"}'
+    (event,) = ledger.written
+    assert isinstance(event, Resolution)
+    assert (event.by, event.attempts, event.workflow_offset) == ("callback msg_1", ("p1",), 0)
 
 
 async def test_a_call_that_completes_after_its_workflow_failed_is_undone() -> None:
     ledger = taken_call(finishing=False)
     await Post(callback_body(outcome="present", output={"id": "ch_1"})).to(door(ledger))
-    ledger.fold.wait(2_000)
-    assert ledger.fold.commanded()[0] == [("t", 0, 0)]
+    ledger.processor.wait(2_000)
+    assert ledger.processor.commanded()[0] == [("t", 0, 0)]
 
 
 async def test_a_call_that_the_service_declines_is_absent() -> None:
     ledger = taken_call(finishing=False)
     assert await Post(callback_body(outcome="absent", evidence="declined")).to(door(ledger)) == 204
-    assert ledger.fold.phase == "COMPENSATED"
+    assert ledger.processor.phase == "COMPENSATED"
 
 
 async def test_a_callback_that_comes_before_the_call_has_ended_counts_once_it_has() -> None:
-    ledger = FoldedLedger()
-    ledger.fold.start()
-    ledger.fold.started("t", contract(), undo_arguments=None)
-    ledger.fold.report(WorkflowStatus.FAILED)
+    ledger = AppliedLedger()
+    ledger.processor.start()
+    ledger.processor.started("t", contract(), undo_arguments=None)
+    ledger.processor.report(WorkflowStatus.FAILED)
     await Post(callback_body(outcome="absent")).to(door(ledger))
-    assert ledger.fold.phase == "TURNED"  # it is still under way
-    ledger.fold.ended("t", StepStatus.UNKNOWN, error=TAKEN)
-    assert ledger.fold.phase == "COMPENSATED"
+    assert ledger.processor.phase == "TURNED"  # it is still under way
+    ledger.processor.ended("t", StepStatus.UNKNOWN, error=TAKEN)
+    assert ledger.processor.phase == "COMPENSATED"
 
 
 async def test_an_absent_that_contradicts_a_success_is_an_incident() -> None:
     ledger = taken_call()
-    ledger.fold.ended("t", StepStatus.SUCCEEDED, output_payload=b'{"id":"ch_1"}')
+    ledger.processor.ended("t", StepStatus.SUCCEEDED, output_payload=b'{"id":"ch_1"}')
     assert await Post(callback_body(outcome="absent")).to(door(ledger)) == 204
-    assert ledger.fold.incidents()["contradiction"] == "OPEN"
+    assert ledger.processor.incidents()["contradiction"] == "OPEN"
 
 
 @pytest.mark.failure_case("C23")
@@ -250,29 +250,29 @@ async def test_an_undo_that_the_service_completes_later_is_undone() -> None:
     ledger = taken_undo()
     post = Post(callback_body(outcome="undone", evidence="refund re_1"), token=write_token(UNDO, TOKEN_SECRET))
     assert await post.to(door(ledger)) == 204
-    assert ledger.fold.phase == "COMPENSATED"
+    assert ledger.processor.phase == "COMPENSATED"
 
 
 async def test_an_undo_that_the_service_declines_is_retried() -> None:
     ledger = taken_undo()
-    ledger.fold.wait(2_000)
+    ledger.processor.wait(2_000)
     post = Post(callback_body(outcome="not_undone", reason="declined"), token=write_token(UNDO, TOKEN_SECRET))
     assert await post.to(door(ledger)) == 204
-    ledger.fold.wait(2_000)
-    assert ledger.fold.commanded()[-1] == [("t", 0, 1)]
+    ledger.processor.wait(2_000)
+    assert ledger.processor.commanded()[-1] == [("t", 0, 1)]
 
 
 async def test_an_undos_callback_does_not_close_a_later_effect() -> None:
     ledger = taken_undo()
     post = Post(callback_body(outcome="undone"), token=write_token(UNDO, TOKEN_SECRET))
     await post.to(door(ledger))
-    ledger.fold.append(  # another send of the call, which landed after its undo
-        dataclasses.replace(decode(ledger.fold.entries[1].value or b""), attempt="p2")  # type: ignore[arg-type]
+    ledger.processor.append(  # another send of the call, which landed after its undo
+        dataclasses.replace(decode(ledger.processor.entries[1].value or b""), attempt="p2")  # type: ignore[arg-type]
     )
-    ledger.fold.ended("t", StepStatus.SUCCEEDED, attempt="p2")
-    assert ledger.fold.phase == "TURNED"
+    ledger.processor.ended("t", StepStatus.SUCCEEDED, attempt="p2")
+    assert ledger.processor.phase == "TURNED"
     assert await dataclasses.replace(post, message_id="msg_2").to(door(ledger)) == 204
-    assert ledger.fold.phase == "TURNED"
+    assert ledger.processor.phase == "TURNED"
 
 
 @pytest.mark.parametrize("token", [CALL, UNDO], ids=["call", "undo"])
@@ -283,9 +283,9 @@ async def test_a_repeated_callback_settles_once_even_through_two_endpoints(token
     for _ in range(3):
         assert await post.to(first) == 204
     assert len(ledger.written) == 1
-    before = ledger.fold.step("t"), ledger.fold.phase
+    before = ledger.processor.step("t"), ledger.processor.phase
     assert await post.to(door(ledger)) == 204
-    after = ledger.fold.step("t"), ledger.fold.phase
+    after = ledger.processor.step("t"), ledger.processor.phase
     assert dataclasses.replace(after[0], outcome_offset=0) == dataclasses.replace(before[0], outcome_offset=0)
     assert after[1] == before[1]
 
@@ -353,14 +353,14 @@ async def test_a_custom_reader_converts_a_services_webhooks_to_outcomes() -> Non
     ledger = taken_call()
     app = CallbackDoor(ledger, SETTINGS, read, lambda: NOW_MS)
     assert await Post(callback_body(type="charge.succeeded", data={"id": "ch_7"})).to(app) == 204
-    assert ledger.fold.step("t").undo_arguments == b'{"charge":"ch_7"}'
+    assert ledger.processor.step("t").undo_arguments == b'{"charge":"ch_7"}'
 
 
 async def test_calling_settle_directly_works_like_a_webhook() -> None:
     ledger = taken_undo()
     app = door(ledger)
     await app.settle(write_token(UNDO, TOKEN_SECRET), Undone("seen in the remote's export"), "import 7")
-    assert ledger.fold.phase == "COMPENSATED"
+    assert ledger.processor.phase == "COMPENSATED"
     with pytest.raises(AnswerUnfit):
         await app.settle(write_token(UNDO, TOKEN_SECRET), Present())
     with pytest.raises(AnswerUnfit):
@@ -398,7 +398,7 @@ async def test_an_invalid_id_is_not_converted_to_one(given: object, kept: list[d
     ledger = taken_call()
     status = await Post(callback_body(outcome="present", external_resource_ids={"charge": given})).to(door(ledger))
     assert status == (204 if kept else 400)
-    assert [fact.external_resource_ids for fact in ledger.written if isinstance(fact, Resolution)] == kept
+    assert [event.external_resource_ids for event in ledger.written if isinstance(event, Resolution)] == kept
 
 
 async def test_a_present_callback_is_accepted_although_the_calls_intent_has_expired() -> None:

@@ -24,9 +24,9 @@ def admitted(book: CallLog, status: StatusView, attempt: str) -> Admitted:
 
 
 def noted(book: CallLog, call: Admitted, status: StepStatus, epoch: int = 0) -> StepEvent:
-    fact = StepEvent("w", call.step_id, call.attempt, epoch, status, "shop.charge", call_id=call.call_id)
-    book.note(fact)
-    return fact
+    event = StepEvent("w", call.step_id, call.attempt, epoch, status, "shop.charge", call_id=call.call_id)
+    book.note(event)
+    return event
 
 
 def test_a_call_that_ended_before_a_savepoint_is_not_marked_by_a_rollback_to_it() -> None:
@@ -38,8 +38,8 @@ def test_a_call_that_ended_before_a_savepoint_is_not_marked_by_a_rollback_to_it(
     book.record_position(started, 7)
     noted(book, again, StepStatus.SUCCEEDED)
     book.keep_savepoint("paid", LedgerPosition(0, 9))
-    turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
-    met = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, turned), "a/3", 0)
+    rolling_back = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
+    met = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, rolling_back), "a/3", 0)
     assert isinstance(met, Recorded)
     assert met.step_id == again.step_id
 
@@ -50,8 +50,8 @@ def test_a_call_that_ended_after_the_savepoint_is_marked_wherever_its_intent_is(
     first = admitted(book, RUNNING, "a/1")
     noted(book, first, StepStatus.NOT_EXECUTED)
     book.keep_savepoint("tried", LedgerPosition(0, 9))
-    turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 3),))
-    assert admitted(book, turned, "a/2").step_id != first.step_id
+    rolling_back = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 3),))
+    assert admitted(book, rolling_back, "a/2").step_id != first.step_id
 
 
 def test_a_call_that_another_process_gave_up_is_answered_from_the_local_step() -> None:
@@ -79,8 +79,8 @@ def test_a_kept_call_is_found_although_another_process_repeated_it_and_was_rolle
     noted(book, mine, StepStatus.SUCCEEDED)
     theirs = StepEvent("w", "theirs", "b/1", 1, StepStatus.STARTED, "shop.charge", call_id="the charge")
     book.remember(((12, theirs), (13, replace(theirs, status=StepStatus.SUCCEEDED))))
-    turned = replace(RUNNING, epoch=2, turns=(EndedEpoch(0, 9), EndedEpoch(1, 9)))
-    met = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, turned), "a/2", 0)
+    rolling_back = replace(RUNNING, epoch=2, turns=(EndedEpoch(0, 9), EndedEpoch(1, 9)))
+    met = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, rolling_back), "a/2", 0)
     assert isinstance(met, Recorded)
     assert met.step_id == mine.step_id
 
@@ -114,9 +114,9 @@ def test_a_call_that_only_appears_marked_follows_the_processors_status() -> None
     assert again.step_id == first.step_id
     book.record_position(noted(book, again, StepStatus.STARTED), 12)
     noted(book, again, StepStatus.SUCCEEDED)
-    turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
-    asked = Admit(CONTRACT, "charge 1", "the charge", False, turned)
-    spared = book.admit(replace(asked, status=replace(turned, spared=frozenset({first.step_id}))), "a/3", 0)
+    rolling_back = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
+    asked = Admit(CONTRACT, "charge 1", "the charge", False, rolling_back)
+    spared = book.admit(replace(asked, status=replace(rolling_back, spared=frozenset({first.step_id}))), "a/3", 0)
     assert isinstance(spared, Recorded)
     assert spared.step_id == first.step_id
     anew = book.admit(asked, "a/3", 0)
@@ -131,8 +131,8 @@ def test_two_processes_derive_the_same_step_id_for_a_call_whose_intent_neither_s
     first = admitted(mine, RUNNING, "a/1")
     gave_up = noted(mine, first, StepStatus.NOT_EXECUTED)
     theirs.remember(((12, gave_up),))
-    turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
-    names = {admitted(book, turned, f"{number}/2").step_id for number, book in enumerate((mine, theirs))}
+    rolling_back = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 9),))
+    names = {admitted(book, rolling_back, f"{number}/2").step_id for number, book in enumerate((mine, theirs))}
     assert len(names) == 1
     assert names != {first.step_id}
 
@@ -166,7 +166,7 @@ def test_an_intent_redelivered_after_a_savepoint_keeps_its_original_position() -
     started, ended = noted(before, call, StepStatus.STARTED), noted(before, call, StepStatus.SUCCEEDED)
     book = CallLog("w")
     book.remember(((5, started), (6, ended), (18, started)))
-    turned = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 7),))
-    met = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, turned), "b/1", 0)
+    rolling_back = replace(RUNNING, epoch=1, turns=(EndedEpoch(0, 7),))
+    met = book.admit(Admit(CONTRACT, "charge 1", "the charge", False, rolling_back), "b/1", 0)
     assert isinstance(met, Recorded)
     assert met.step_id == call.step_id

@@ -18,10 +18,10 @@ class SlowLedger(MemoryLedger):
         super().__init__()
         self.is_closed, self.sending = False, []
 
-    def send(self, fact, on_written):
+    def send(self, event, on_written):
         if self.is_closed:
             return
-        self.sending.append(threading.Timer(0.02, super().send, (fact, on_written)))
+        self.sending.append(threading.Timer(0.02, super().send, (event, on_written)))
         self.sending[-1].start()
 
     def close(self):
@@ -44,14 +44,14 @@ def test_closing_writes_every_queued_event_in_order():
     runtime = Runtime(ProducerSettings(), ledger)
     interrupt_after_notes(runtime, 3)
     runtime.close()
-    *_, first, second, third, last = ledger.all_facts()
+    *_, first, second, third, last = ledger.all_events()
     assert [each.attributes.get("note") for each in (first, second, third)] == ["0", "1", "2"]
     assert last.error.type == "builtins.KeyboardInterrupt"
 
 
 def test_closing_warns_of_the_events_that_it_cannot_write(caplog):
     ledger = SlowLedger()
-    ledger.fault = lambda fact: Unwritten("the broker is down") if "note" in fact.attributes else None
+    ledger.fault = lambda event: Unwritten("the broker is down") if "note" in event.attributes else None
     runtime = Runtime(ProducerSettings(), ledger)
     interrupt_after_notes(runtime, 2)
     runtime.close()

@@ -17,7 +17,7 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import (
     Decision,
-    Fact,
+    LedgerEvent,
     Party,
     Resolution,
     StepEvent,
@@ -33,14 +33,14 @@ WAITS = {"standing_within_ms": 500, "owed_within_ms": 500, "confirm_within_ms": 
 
 
 class RepeatingLedger(ProcessedLedger):
-    """Writes each fact three times, whoever writes it, and acknowledges the copy of that number."""
+    """Writes each event three times, whoever writes it, and acknowledges the copy of that number."""
 
     def __init__(self, acknowledged: int = 2) -> None:
         super().__init__()
         self.acknowledged = acknowledged
 
-    def add(self, fact: Fact) -> int:
-        return [super(RepeatingLedger, self).add(fact) for _ in range(3)][self.acknowledged]
+    def add(self, event: LedgerEvent) -> int:
+        return [super(RepeatingLedger, self).add(event) for _ in range(3)][self.acknowledged]
 
     def incident_kinds(self, workflow_id: str) -> list[str]:
         """The kinds of all incidents there were."""
@@ -140,7 +140,7 @@ def test_a_failed_scope_whose_events_were_written_three_times_is_undone_once() -
         runtime.close()
 
 
-# --- facts of the workflow --------------------------------------------------------------------------------------------
+# --- events of the workflow -------------------------------------------------------------------------------------------
 
 
 def test_a_child_that_was_announced_thrice_is_undone_once_for_its_parent(ledger: RepeatingLedger) -> None:
@@ -201,7 +201,7 @@ def test_an_operators_rollback_written_three_times_runs_once_and_the_agent_conti
     assert len(ledger.undone) == 1
 
 
-# --- facts of calls ---------------------------------------------------------------------------------------------------
+# --- events of calls --------------------------------------------------------------------------------------------------
 
 
 def test_a_failure_written_three_times_counts_once_against_the_budget(ledger: RepeatingLedger) -> None:
@@ -239,7 +239,7 @@ def test_of_two_processes_whose_events_were_written_three_times_one_makes_the_ca
 
 
 def _approve(ledger: RepeatingLedger) -> None:
-    asked = [fact for fact in ledger.steps("w") if fact.status is StepStatus.REQUESTED][-1]
+    asked = [event for event in ledger.steps("w") if event.status is StepStatus.REQUESTED][-1]
     assert asked.approval is not None
     until_ms = clock.wall_ms() + 60_000
     resolution = Resolution(
@@ -249,22 +249,22 @@ def _approve(ledger: RepeatingLedger) -> None:
     ledger.add(resolution)
 
 
-# --- facts of undos, probes and people --------------------------------------------------------------------------------
+# --- events of undos, probes and people -------------------------------------------------------------------------------
 
 
 class Thrice(Ledger):
-    """A fold to which each fact comes three times, on three places."""
+    """A processor to which each event comes three times, on three places."""
 
-    def append(self, fact: Fact | None, *, raw: bytes | None = None, key: bytes | None = b"") -> int:
-        first, *_ = [super(Thrice, self).append(fact, raw=raw, key=key) for _ in range(3)]
+    def append(self, event: LedgerEvent | None, *, raw: bytes | None = None, key: bytes | None = b"") -> int:
+        first, *_ = [super(Thrice, self).append(event, raw=raw, key=key) for _ in range(3)]
         return first
 
 
-def owing(*, once: bool, **terms: Any) -> Ledger:
+def owing(*, once: bool, **options: Any) -> Ledger:
     """A workflow that failed, and owes the undo of one step."""
     ledger = Ledger() if once else Thrice()
     ledger.start()
-    ledger.started("s", contract_of("s", verify=True, **terms))
+    ledger.started("s", contract_of("s", verify=True, **options))
     ledger.ended("s", StepStatus.SUCCEEDED)
     ledger.report(WorkflowStatus.FAILED)
     return ledger

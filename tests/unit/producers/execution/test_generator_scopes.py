@@ -37,7 +37,7 @@ def ledger():
 
 
 def parent_of(ledger, name):
-    return ledger.facts(name)[0].parent_workflow_id
+    return ledger.events(name)[0].parent_workflow_id
 
 
 @contextlib.contextmanager
@@ -211,7 +211,9 @@ def test_a_generator_that_is_collected_while_a_lock_is_held_ends_its_workflow(le
         with memory.runtime._heartbeat_thread._lock:
             del cycle
             gc.collect()
-        wait_for(lambda: any(fact.error and "GeneratorExit" in fact.error.type for fact in memory.ledger.facts("ada")))
+        wait_for(
+            lambda: any(event.error and "GeneratorExit" in event.error.type for event in memory.ledger.events("ada"))
+        )
         with pytest.raises(OutsideWorkflow):
             book()
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-from tests.support.flow_driver import TERMS
+from tests.support.flow_driver import CONFIG
 from tests.support.partition_ledger import Ledger, contract_of
 
 from amends.producers.execution import clock
@@ -38,7 +38,7 @@ def scope() -> Scope:
 
 def running() -> Scope:
     """A scope of which the ledger has a STARTED, and no call yet."""
-    scope = Scope(Opening(dataclasses.replace(TERMS, call_max_ms=CALL_MAX_MS), "i"), Process())
+    scope = Scope(Opening(dataclasses.replace(CONFIG, call_max_ms=CALL_MAX_MS), "i"), Process())
     scope.status.started_offset, scope.heartbeats.alive = 7, True
     scope.status.latest = StatusView(7, 0, Phase.RUNNING)
     return scope
@@ -52,7 +52,9 @@ def begun(scope: Scope, attempt: str = "a-1", lease_ms: int = LEASE_MS) -> int:
 
 
 def beats(scope: Scope, now_ms: int) -> list[str]:
-    return [f"{fact.attempt if isinstance(fact, StepEvent) else 'agent'}" for fact in scope.heartbeats.due(now_ms, 0)]
+    return [
+        f"{event.attempt if isinstance(event, StepEvent) else 'agent'}" for event in scope.heartbeats.due(now_ms, 0)
+    ]
 
 
 def test_heartbeats_of_a_long_call_and_its_agent_stop_once_the_call_hangs(scope: Scope) -> None:
@@ -73,7 +75,7 @@ def test_a_call_that_ends_after_all_gives_its_agent_back_its_heartbeat(scope: Sc
     at_ms = begun(scope)
     assert beats(scope, at_ms + CALL_MAX_MS) == []
     scope.events.outgoing(StepEvent("order-1", "s", "a-1", 0, StepStatus.SUCCEEDED, "t"))
-    assert beats(scope, clock.elapsed_ms() + TERMS.lease_ms) == ["agent"]
+    assert beats(scope, clock.elapsed_ms() + CONFIG.lease_ms) == ["agent"]
 
 
 def test_a_call_that_was_given_more_time_does_not_hang_before_it(scope: Scope) -> None:

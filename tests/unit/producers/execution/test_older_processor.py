@@ -27,8 +27,8 @@ def charge(charges):
 @pytest.fixture
 def ledger(monkeypatch):
     with memory_runtime(PATIENT) as memory:
-        publish = memory.ledger.echo
-        monkeypatch.setattr(memory.ledger, "echo", lambda status: publish(replace(status, attributes={})))
+        publish = memory.ledger.publish_status
+        monkeypatch.setattr(memory.ledger, "publish_status", lambda status: publish(replace(status, attributes={})))
         yield memory.ledger
 
 
@@ -37,14 +37,14 @@ def test_nothing_is_called_and_the_start_is_withdrawn(ledger, charge, charges, o
     with pytest.raises(LedgerUnavailable, match="Upgrade the servers"), workflow("w", on_existing=on_existing):
         charge()
     assert charges == []
-    assert IF_BEGUN_BY in ledger.facts("w")[-1].attributes
+    assert IF_BEGUN_BY in ledger.events("w")[-1].attributes
 
 
 def test_a_refused_resume_leaves_the_workflow_open(ledger, charge, charges):
     with pytest.raises(LedgerUnavailable, match="Upgrade the servers"), workflow("w", on_existing="resume"):
         charge()
     assert charges == []
-    assert WorkflowStatus.FAILED not in [event.status for event in ledger.facts("w")]
+    assert WorkflowStatus.FAILED not in [event.status for event in ledger.events("w")]
 
 
 async def test_an_async_workflow_is_refused_too(ledger, charge, charges):

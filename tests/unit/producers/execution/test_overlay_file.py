@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from amends.producers.execution.overlay_file import read_overlay
+from amends.producers.execution.overlay_file import read_overrides
 from amends.schemas.contract import Effect
 from amends.tools.errors import ContractError
 from amends.tools.overrides.precedence import META_KEY, ContractSources, contract_from_meta
@@ -26,7 +26,7 @@ tools:
 def read(tmp_path):
     def read(text, name="contracts.yaml"):
         (tmp_path / name).write_text(text)
-        return ContractSources(read_overlay(tmp_path / name)).of_step("a.b", None)[0]
+        return ContractSources(read_overrides(tmp_path / name)).of_step("a.b", None)[0]
 
     return read
 

@@ -16,7 +16,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from tests.support.flow_driver import TERMS
+from tests.support.flow_driver import CONFIG
 from tests.support.shop_tools import GATE, WORLD, Declined, charge, login_twice, order, reserve, slow, wait_for
 
 from amends.kafka.errors import SettingsWrong
@@ -35,7 +35,7 @@ from amends.producers.execution.scope import Scope
 from amends.producers.flows.lifecycle import Opening
 from amends.producers.model.effects import Acknowledged, Uncertain, Unwritten, Write
 from amends.producers.testing import Memory, MemoryLedger, memory_runtime
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.serialization.codec import encode
@@ -194,18 +194,18 @@ def test_an_unconfirmed_success_raises_if_asked_to(ledger: MemoryLedger) -> None
 def test_status_records_of_a_zombie_or_another_run_are_ignored(ledger: MemoryLedger) -> None:
     with workflow("w") as wf:
         charge("cus_1", 1)
-        start = ledger.facts("w")[0]
+        start = ledger.events("w")[0]
         assert isinstance(start, WorkflowEvent)
-        true = WorkflowEcho("w", 0, 0, Phase.RUNNING, folded_to=50)
-        ledger.echo(true)
-        ledger.echo(replace(true, phase=Phase.TURNED, epoch=1, folded_to=49))
-        ledger.echo(replace(true, phase=Phase.TURNED, epoch=1, folded_to=60, workflow_offset=55))
+        true = StatusRecord("w", 0, 0, Phase.RUNNING, folded_to=50)
+        ledger.publish_status(true)
+        ledger.publish_status(replace(true, phase=Phase.TURNED, epoch=1, folded_to=49))
+        ledger.publish_status(replace(true, phase=Phase.TURNED, epoch=1, folded_to=60, workflow_offset=55))
         assert wf.status() is Phase.RUNNING
-        ledger.echo(replace(true, epoch=1, phase=Phase.TURNED, folded_to=51))
+        ledger.publish_status(replace(true, epoch=1, phase=Phase.TURNED, folded_to=51))
         assert wf.status() is Phase.TURNED
         with pytest.raises(WorkflowTurned):
             charge("cus_1", 2)
-        ledger.echo(replace(true, folded_to=99))  # so that the scope ends well
+        ledger.publish_status(replace(true, folded_to=99))  # so that the scope ends well
 
 
 def test_a_status_record_older_than_the_start_is_not_an_answer(memory: Memory) -> None:
@@ -214,7 +214,7 @@ def test_a_status_record_older_than_the_start_is_not_an_answer(memory: Memory) -
         pass
     ledger.answering = False
     with pytest.raises(LedgerUnavailable), workflow("w"):  # noqa: PT012
-        ledger.echo(WorkflowEcho("w", 0, 0, Phase.RUNNING, folded_to=1))
+        ledger.publish_status(StatusRecord("w", 0, 0, Phase.RUNNING, folded_to=1))
         charge("cus_1", 1)
     assert not WORLD
 
@@ -262,7 +262,7 @@ def test_a_workflow_left_open_lives_by_the_lease_it_was_left_with(ledger: Memory
         charge("cus_1", 1)
         wf.leave_open("3d")
     assert isinstance(wf.outcome, LeftOpen)
-    last = ledger.facts("w")[-1]
+    last = ledger.events("w")[-1]
     assert isinstance(last, WorkflowEvent)
     assert (last.status, last.lease_ms) == (WorkflowStatus.HEARTBEAT, 3 * 86_400_000)
     with workflow("w", on_existing="resume") as wf:
@@ -441,7 +441,7 @@ def test_two_workflows_of_one_process_know_nothing_of_each_other(ledger: MemoryL
         charge("cus_1", 3)
     assert ledger.phase("good") is Phase.SUCCEEDED
     assert ledger.phase("bad") is Phase.TURNED
-    assert [s.workflow_id for s in ledger.all_facts()].count("bad") == 4
+    assert [s.workflow_id for s in ledger.all_events()].count("bad") == 4
 
 
 # --- the ledger is down ---------------------------------------------------------------------------------------------
@@ -472,8 +472,8 @@ def test_a_scope_is_not_opened_on_a_ledger_that_is_down(ledger: MemoryLedger) ->
 
 @pytest.mark.failure_case("C5")
 def test_a_success_is_never_written_before_a_pending_not_executed_event(ledger: MemoryLedger) -> None:
-    def lose_the_intent(fact: StepEvent | WorkflowEvent) -> Write | None:
-        return Uncertain("?") if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED else None
+    def lose_the_intent(event: StepEvent | WorkflowEvent) -> Write | None:
+        return Uncertain("?") if isinstance(event, StepEvent) and event.status is StepStatus.STARTED else None
 
     with workflow("w") as wf:
         ledger.fault = lose_the_intent
@@ -488,7 +488,7 @@ def test_a_success_is_never_written_before_a_pending_not_executed_event(ledger: 
 def test_an_outcome_that_cannot_be_written_stays_pending_and_blocks_further_calls(ledger: MemoryLedger) -> None:
     with workflow("w") as wf:
         charge("cus_1", 1)
-        ledger.fault = lambda fact: Unwritten("down") if getattr(fact, "output_payload", None) else None
+        ledger.fault = lambda event: Unwritten("down") if getattr(event, "output_payload", None) else None
         assert charge("cus_1", 2)["id"] == "ch_2"  # handed over all the same
         with pytest.raises(LedgerUnavailable, match="earlier event"):
             charge("cus_1", 3)
@@ -545,7 +545,7 @@ def test_a_heartbeat_names_the_attempt_and_carries_no_payload(ledger: MemoryLedg
         def hurry(self, lease_ms: int) -> None:
             pass
 
-    scope = Scope(Opening(TERMS, "i"), Process())
+    scope = Scope(Opening(CONFIG, "i"), Process())
     step = StepEvent("order-1", "s", "a-1", 0, StepStatus.STARTED, "t", input_payload=b"1", contract=b"2", lease_ms=900)
     assert isinstance(scope.events.written(step, Acknowledged(1)), Acknowledged)
     scope.events.outgoing(step)
@@ -630,7 +630,7 @@ async def test_observing_records_and_never_refuses(observing: MemoryLedger) -> N
         await reserve("cup")
         with recorder.step("crm.update") as step:
             step.succeed(1)
-    start = observing.facts("w")[0]
+    start = observing.events("w")[0]
     assert isinstance(start, WorkflowEvent)
     assert start.attributes["mode"] == "observe"
     assert observing.statuses("w").count("shop.charge SUCCEEDED") == 2
@@ -673,7 +673,7 @@ async def test_observe_mode_leaves_a_cancelled_or_paused_workflow_open(
     for wf in (left, stopped, cancelled):
         assert isinstance(wf.outcome, LeftOpen)
         assert observing.phase(wf.id) is Phase.RUNNING
-    beats = [f for f in observing.facts("left") if isinstance(f, WorkflowEvent)]
+    beats = [f for f in observing.events("left") if isinstance(f, WorkflowEvent)]
     assert [(b.status, b.lease_ms) for b in beats][1:] == [(WorkflowStatus.HEARTBEAT, 3 * 86_400_000)]
 
 
@@ -684,10 +684,10 @@ async def test_observe_mode_leaves_a_cancelled_or_paused_workflow_open(
 def test_a_secret_is_in_no_event_wherever_its_error_surfaces(ledger: MemoryLedger) -> None:
     with pytest.raises(ValueError, match="sk_live_1"), workflow("w"):
         login_twice("sk_live_1")
-    facts = ledger.facts("w")
-    assert [fact.status.value for fact in facts if isinstance(fact, WorkflowEvent)] == ["STARTED", "FAILED"]
+    events = ledger.events("w")
+    assert [event.status.value for event in events if isinstance(event, WorkflowEvent)] == ["STARTED", "FAILED"]
     assert len(ledger.steps("w")) == 4
-    assert not any(b"sk_live_1" in encode(fact) for fact in facts)
+    assert not any(b"sk_live_1" in encode(event) for event in events)
 
 
 # --- the recorder ---------------------------------------------------------------------------------------------------
@@ -741,7 +741,7 @@ def test_settings_come_from_the_environment_and_unknown_ones_are_refused() -> No
 def test_a_lease_and_a_deadline_travel_in_the_start(ledger: MemoryLedger) -> None:
     with workflow("w", lease="5m", deadline="2h"):
         pass
-    start = ledger.facts("w")[0]
+    start = ledger.events("w")[0]
     assert isinstance(start, WorkflowEvent)
     assert (start.lease_ms, start.deadline_ms) == (300_000, 7_200_000)
 

@@ -92,7 +92,7 @@ def test_a_refused_workflow_writes_nothing_and_starts_once_there_is_room(skip):
         with workflow("late", on_existing="refuse", detached=True) as late:
             with pytest.raises(LedgerUnavailable, match="overloaded"):
                 charge()
-            assert ledger.facts("late") == ledger.facts("job") == []
+            assert ledger.events("late") == ledger.events("job") == []
             ledger.answering = True
             skip(LIMITED_FOR_MS)
             charge()
@@ -101,9 +101,11 @@ def test_a_refused_workflow_writes_nothing_and_starts_once_there_is_room(skip):
 
 def test_a_late_confirmation_allows_half_the_timeout_and_does_not_relax_a_stricter_limit(skip, monkeypatch):
     with processed_runtime(standing_within_ms=10_000) as processed:
-        echo, limit = processed.ledger.echo, processed.runtime.starts
+        publish_status, limit = processed.ledger.publish_status, processed.runtime.starts
         monkeypatch.setattr(
-            processed.ledger, "echo", lambda it: echo(replace(it, timestamp_ms=it.timestamp_ms + 3_000))
+            processed.ledger,
+            "publish_status",
+            lambda it: publish_status(replace(it, timestamp_ms=it.timestamp_ms + 3_000)),
         )
         with workflow("late"):
             pass

@@ -8,12 +8,12 @@ from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
 from amends.producers.execution import kafka_ledger
 from amends.producers.execution.status_reader import StatusReader
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.serialization.codec import encode
 
 SETTINGS = KafkaSettings(bootstrap_servers="127.0.0.1:1", partitions=1)
 TOPICS = SETTINGS.topics
-STATUS = WorkflowEcho(workflow_id="w", workflow_offset=7, epoch=0, phase=Phase.SUCCEEDED, folded_to=9)
+STATUS = StatusRecord(workflow_id="w", workflow_offset=7, epoch=0, phase=Phase.SUCCEEDED, folded_to=9)
 
 
 def on(topic):

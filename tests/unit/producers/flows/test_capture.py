@@ -213,8 +213,8 @@ def test_an_agent_that_resumes_keeps_the_image_of_before_it_was_killed(ledger: M
 
 
 def test_a_call_that_was_surely_not_made_is_a_new_step_with_an_image_of_its_own(ledger: MemoryLedger) -> None:
-    def refuses(fact: StepEvent | WorkflowEvent) -> Write | None:
-        return Unwritten("full") if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED else None
+    def refuses(event: StepEvent | WorkflowEvent) -> Write | None:
+        return Unwritten("full") if isinstance(event, StepEvent) and event.status is StepStatus.STARTED else None
 
     with workflow("w"):
         ledger.fault = refuses

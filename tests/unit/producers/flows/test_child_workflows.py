@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
-from tests.support.flow_driver import TERMS
+from tests.support.flow_driver import CONFIG
 from tests.support.processed_ledger import ProcessedRuntime, processed_runtime
 from tests.support.shop_tools import WORLD, charge, reserve, wait_for
 
@@ -34,9 +34,9 @@ def processed() -> Iterator[ProcessedRuntime]:
 def undone(processed: ProcessedRuntime) -> list[str]:
     """What was undone, in order, as the amounts of the charges."""
     started = {
-        fact.step_id: fact
-        for fact in processed.ledger.all_facts()
-        if isinstance(fact, StepEvent) and fact.status is StepStatus.STARTED
+        event.step_id: event
+        for event in processed.ledger.all_events()
+        if isinstance(event, StepEvent) and event.status is StepStatus.STARTED
     }
     return [str(decode_payload(started[id].input_payload or b"")["cents"]) for id in processed.ledger.undone]
 
@@ -153,7 +153,7 @@ def test_undoing_to_a_savepoint_undoes_the_children_begun_since(processed: Proce
 def test_a_scope_of_the_same_id_is_no_child_of_itself(processed: ProcessedRuntime) -> None:
     with workflow("order"), workflow("order", on_existing="resume"):
         charge("cus_1", 1)
-    events = [f for f in processed.ledger.facts("order") if isinstance(f, WorkflowEvent)]
+    events = [f for f in processed.ledger.events("order") if isinstance(f, WorkflowEvent)]
     assert all(event.status is not WorkflowStatus.CHILD_STARTED for event in events)
 
 
@@ -241,7 +241,7 @@ def test_a_child_between_two_savepoints_of_one_name_makes_the_name_ambiguous(pro
 
 
 def test_a_child_reports_no_success_until_its_parent_has_been_notified(processed: ProcessedRuntime) -> None:
-    processed.ledger.fault = lambda fact: Unwritten("down") if fact.status is WorkflowStatus.CHILD_CLOSED else None
+    processed.ledger.fault = lambda event: Unwritten("down") if event.status is WorkflowStatus.CHILD_CLOSED else None
     with workflow("order"), workflow("shipping", lease="300ms"):
         pass
     assert processed.ledger.phase("shipping") is Phase.RUNNING
@@ -273,7 +273,7 @@ def test_a_parent_that_is_being_undone_begins_no_child(processed: ProcessedRunti
     with pytest.raises(WorkflowTurned, match="it cannot start a child"):
         order()
     assert WORLD == ["charge cus_1 1"]
-    assert processed.ledger.facts("shipping") == []
+    assert processed.ledger.events("shipping") == []
 
 
 def test_a_child_whose_parent_rolled_back_before_it_began_is_rejected_before_its_first_effect(
@@ -336,24 +336,24 @@ def test_a_child_that_could_not_be_announced_is_not_begun(processed: ProcessedRu
         with pytest.raises(LedgerUnavailable, match="child workflow 'shipping'"), workflow("shipping"):
             charge("cus_1", 2)
         processed.ledger.up()
-    assert processed.ledger.facts("shipping") == []
+    assert processed.ledger.events("shipping") == []
     assert WORLD == ["charge cus_1 1"]
 
 
 @pytest.mark.parametrize("answer", [Unwritten("down"), Uncertain("no answer")])
 def test_no_start_is_written_without_the_acknowledgement_of_the_parent(answer: Unwritten | Uncertain) -> None:
-    flow = open_flow(Opening(TERMS, "i"), ParentReference("order", 3, 0, 30_000))
+    flow = open_flow(Opening(CONFIG, "i"), ParentReference("order", 3, 0, 30_000))
     assert isinstance(next(flow), Follow)
     assert isinstance(flow.send(None), ReadClock)
     announced = flow.send(Instant(0))
     assert isinstance(announced, WriteEvent)
-    assert announced.fact.workflow_id == "order"
+    assert announced.event.workflow_id == "order"
     with pytest.raises(LedgerUnavailable if isinstance(answer, Unwritten) else LedgerUncertain):
         flow.send(answer)
 
 
 def test_a_start_that_comes_half_a_lease_after_its_announcement_is_not_written() -> None:
-    flow = open_flow(Opening(TERMS, "i"), ParentReference("order", 3, 0, 30_000))
+    flow = open_flow(Opening(CONFIG, "i"), ParentReference("order", 3, 0, 30_000))
     next(flow)
     flow.send(None)
     flow.send(Instant(1_000))
@@ -363,17 +363,17 @@ def test_a_start_that_comes_half_a_lease_after_its_announcement_is_not_written()
 
 
 def test_a_child_says_where_it_was_announced() -> None:
-    flow = open_flow(Opening(TERMS, "i"), ParentReference("order", 3, 0, 30_000))
+    flow = open_flow(Opening(CONFIG, "i"), ParentReference("order", 3, 0, 30_000))
     next(flow)
     flow.send(None)
     flow.send(Instant(1_000))
     flow.send(Acknowledged(9, 5))
     started = flow.send(Instant(15_999))
     assert isinstance(started, WriteEvent)
-    fact = started.fact
-    assert isinstance(fact, WorkflowEvent)
-    assert (fact.parent_workflow_id, fact.parent_workflow_offset, fact.child_started_at_ms) == ("order", 3, 5)
-    assert fact.attributes["child_started_offset"] == "9"
+    event = started.event
+    assert isinstance(event, WorkflowEvent)
+    assert (event.parent_workflow_id, event.parent_workflow_offset, event.child_started_at_ms) == ("order", 3, 5)
+    assert event.attributes["child_started_offset"] == "9"
 
 
 def test_a_workflow_that_begins_after_the_success_of_its_context_has_no_parent(processed: ProcessedRuntime) -> None:
@@ -425,8 +425,8 @@ def test_observe_mode_creates_no_parent_and_child_links() -> None:
             assert parent.reference() == ""
             with workflow("shipping", parent=parent.reference()), workflow("label"):
                 pass
-        facts = memory.ledger.all_facts()
-    assert all(f.parent_workflow_id is None for f in facts if isinstance(f, WorkflowEvent))
+        events = memory.ledger.all_events()
+    assert all(f.parent_workflow_id is None for f in events if isinstance(f, WorkflowEvent))
 
 
 async def test_a_child_of_an_async_tool_call_is_the_workflows_child(processed: ProcessedRuntime) -> None:
@@ -443,13 +443,13 @@ def test_a_childs_savepoint_records_its_own_offset_and_not_its_parents(
 ) -> None:
     """Parent and child may be on two partitions, whose offsets do not compare."""
 
-    def as_on_a_longer_partition(fact: WorkflowEvent | StepEvent) -> Acknowledged | None:
-        return Acknowledged(5_000, clock.wall_ms()) if fact.status is WorkflowStatus.CHILD_STARTED else None
+    def as_on_a_longer_partition(event: WorkflowEvent | StepEvent) -> Acknowledged | None:
+        return Acknowledged(5_000, clock.wall_ms()) if event.status is WorkflowStatus.CHILD_STARTED else None
 
     processed.ledger.fault = as_on_a_longer_partition
     with workflow("order"), workflow("shipping") as child:
         charge("cus_1", 1)
         child.savepoint("loaded")
-    facts = (fact for fact in processed.ledger.all_facts() if isinstance(fact, WorkflowEvent))
-    (saved,) = (fact for fact in facts if fact.status is WorkflowStatus.SAVEPOINT)
+    events = (event for event in processed.ledger.all_events() if isinstance(event, WorkflowEvent))
+    (saved,) = (event for event in events if event.status is WorkflowStatus.SAVEPOINT)
     assert 0 <= int(saved.attributes[BEHIND]) < 10

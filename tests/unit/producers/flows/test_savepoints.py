@@ -60,9 +60,9 @@ def test_a_redelivered_savepoint_keeps_no_later_call(processed: ProcessedRuntime
         charge("cus_1", 1)
         wf.savepoint("paid")
         charge("cus_1", 2)
-        for fact in processed.ledger.facts("w"):
-            if isinstance(fact, WorkflowEvent) and fact.status is WorkflowStatus.SAVEPOINT:
-                processed.ledger.add(fact)
+        for event in processed.ledger.events("w"):
+            if isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SAVEPOINT:
+                processed.ledger.add(event)
         wf.undo_to("paid")
         assert len(processed.ledger.undone) == 1
         wf.undo_to("begun")
@@ -180,7 +180,7 @@ def test_a_status_from_before_the_request_does_not_confirm_the_rollback(processe
         assert before is not None
         told = build_status_record(before, clock.wall_ms())
         charge("cus_1", 1)
-        threading.Timer(0.05, processed.ledger.echo, [told]).start()
+        threading.Timer(0.05, processed.ledger.publish_status, [told]).start()
         with pytest.raises(NotConfirmed):
             wf.undo_to("begun", within="200ms")
         processed.ledger.answering = True
@@ -194,11 +194,11 @@ def test_a_call_in_flight_in_another_thread_is_undone_when_it_lands(processed: P
         wf.savepoint("begun")
         inside = threading.Thread(target=wf.bind(slow))
         inside.start()
-        wait_for(lambda: any(isinstance(f, StepEvent) for f in processed.ledger.all_facts()))
+        wait_for(lambda: any(isinstance(f, StepEvent) for f in processed.ledger.all_events()))
         stories: list[Story] = []
         undoing = threading.Thread(target=lambda: stories.append(wf.undo_to("begun")))
         undoing.start()
-        wait_for(lambda: wf.status() is Phase.RUNNING and folded_epoch(processed) == 1)
+        wait_for(lambda: wf.status() is Phase.RUNNING and applied_epoch(processed) == 1)
         assert not stories  # the call is open
         GATE.set()
         inside.join()
@@ -207,7 +207,7 @@ def test_a_call_in_flight_in_another_thread_is_undone_when_it_lands(processed: P
     assert isinstance(wf.outcome, Succeeded)
 
 
-def folded_epoch(processed: ProcessedRuntime) -> int:
+def applied_epoch(processed: ProcessedRuntime) -> int:
     found = processed.ledger.partition.workflow("w")
     assert found is not None
     return found.header.epoch
@@ -236,9 +236,9 @@ def test_a_resumed_agent_ignores_late_events_of_an_older_run(
     with pytest.raises(KeyboardInterrupt), workflow("w"):  # noqa: PT012
         charge("cus_1", 1)
         raise KeyboardInterrupt
-    made = [fact for fact in processed.ledger.all_facts() if isinstance(fact, StepEvent)]
-    for fact in made:
-        processed.ledger.add(replace(fact, workflow_offset=999, step_id="old", call_id="old"))
+    made = [event for event in processed.ledger.all_events() if isinstance(event, StepEvent)]
+    for event in made:
+        processed.ledger.add(replace(event, workflow_offset=999, step_id="old", call_id="old"))
     processed.ledger.add(WorkflowEvent("w", 0, WorkflowStatus.SAVEPOINT, workflow_offset=999, savepoint="old"))
     with workflow("w", on_existing="resume") as wf:
         with pytest.raises(Rejected, match="no savepoint"):
@@ -394,7 +394,7 @@ def test_a_savepoint_from_before_a_resume_is_found_and_not_taken_again(processed
         shop(wf, 2)
         wf.undo_to("paid")
     assert len(processed.ledger.undone) == 1  # the second charge, though the first instance made it
-    taken = [f for f in processed.ledger.all_facts() if isinstance(f, WorkflowEvent) and f.savepoint]
+    taken = [f for f in processed.ledger.all_events() if isinstance(f, WorkflowEvent) and f.savepoint]
     assert [f.status.value for f in taken] == ["SAVEPOINT", "ROLLBACK_REQUESTED"]
 
 
@@ -416,7 +416,7 @@ def test_a_savepoint_over_an_open_call_is_void_and_the_report_says_so(processed:
         wf.savepoint("begun")
         inside = threading.Thread(target=wf.bind(slow))
         inside.start()
-        wait_for(lambda: any(isinstance(f, StepEvent) for f in processed.ledger.all_facts()))
+        wait_for(lambda: any(isinstance(f, StepEvent) for f in processed.ledger.all_events()))
         wf.savepoint("booked")
         GATE.set()
         inside.join()

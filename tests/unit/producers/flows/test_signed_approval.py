@@ -11,11 +11,13 @@ from tests.support.processed_ledger import processed_runtime
 from amends.producers import workflow
 from amends.producers.flows.signed_approval import find_approvers, is_misstated
 from amends.producers.model.ledger import OLDEST, HistoryGone
-from amends.schemas.facts import ApprovalTerms, Decision, Party, Resolution, StepEvent, StepStatus
+from amends.schemas.facts import Decision, Party, RequestedApproval, Resolution, StepEvent, StepStatus
 from amends.tools import irreversible
 from amends.tools.errors import NotApproved
 
-STARTED = StepEvent("w", "s", "a", 0, StepStatus.STARTED, "t", workflow_offset=0, approval=ApprovalTerms("d", "ann"))
+STARTED = StepEvent(
+    "w", "s", "a", 0, StepStatus.STARTED, "t", workflow_offset=0, approval=RequestedApproval("d", "ann")
+)
 APPROVAL = Resolution(
     "w", Decision.APPROVE, Party.PERSON, "cfo", "s", 0, 1, step_epoch=0, argument_digest="d", expires_at_ms=2**50
 )
@@ -34,7 +36,7 @@ def test_a_request_that_showed_other_arguments_is_not_an_approval():
         with pytest.raises(NotApproved):
             wire.options(approval_within="1ms")(5_000_000)
         (request,) = made.ledger.steps("w")
-        made.ledger.add(replace(request, approval=ApprovalTerms("other")))
+        made.ledger.add(replace(request, approval=RequestedApproval("other")))
         made.ledger.add(replace(request, input_payload=b'{"cents":5}'))
         digest = request.approval.argument_digest
         made.ledger.add(replace(APPROVAL, step_id=request.step_id, argument_digest=digest, version=3))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from tests.support.flow_driver import RUNNING, TERMS, FlowDriver, call, contract
+from tests.support.flow_driver import CONFIG, RUNNING, FlowDriver, call, contract
 
 from amends.producers.flows.tool_call import call_flow, observed_flow
 from amends.producers.model.effects import (
@@ -45,7 +45,7 @@ GOOD = Returned({"id": "ch_1"})
 
 def test_a_call_is_intent_fence_effect_outcome() -> None:
     world = FlowDriver()
-    assert world.drive(call_flow(call(), TERMS)) == GOOD
+    assert world.drive(call_flow(call(), CONFIG)) == GOOD
     assert world.kinds() == [
         "AwaitStatus",
         "AwaitPendingWrites",
@@ -95,17 +95,17 @@ def test_a_call_is_intent_fence_effect_outcome() -> None:
 )
 def test_only_a_declared_refusal_is_without_effect_and_the_rest_is_unknown(body: Result, status: str) -> None:
     world = FlowDriver(body=body)
-    assert world.drive(call_flow(call(), TERMS)) is body
+    assert world.drive(call_flow(call(), CONFIG)) is body
     assert world.written() == ["STARTED", status]
-    fact = world.steps()[-1]
-    assert decode(encode(fact)) == fact
+    event = world.steps()[-1]
+    assert decode(encode(event)) == event
 
 
 @pytest.mark.parametrize(("write", "error"), [(DOWN, LedgerUnavailable), (LOST, LedgerUncertain)])
 def test_without_an_acknowledged_intent_the_tool_is_not_called(write: Write, error: type[AmendsError]) -> None:
     world = FlowDriver(writes=[write])
     with pytest.raises(error):
-        world.drive(call_flow(call(), TERMS))
+        world.drive(call_flow(call(), CONFIG))
     assert world.written() == ["STARTED", "NOT_EXECUTED*"]
     assert not world.invoked()
 
@@ -115,13 +115,13 @@ def test_without_an_acknowledged_intent_the_tool_is_not_called(write: Write, err
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError("?")), Raised(PermissionError())])
 def test_a_result_is_handed_over_even_if_its_outcome_cannot_be_written(write: Write, body: Result) -> None:
     world = FlowDriver(writes=[OK, write], body=body)
-    assert world.drive(call_flow(call(), TERMS)) is body
+    assert world.drive(call_flow(call(), CONFIG)) is body
     assert len(world.written()) == 3
     assert world.written()[1] + "*" == world.written()[2]
 
 
 @pytest.mark.parametrize(
-    ("echo", "error"),
+    ("status", "error"),
     [
         (StatusView(7, 1, Phase.TURNED), WorkflowTurned),
         (StatusView(7, 1, Phase.RUNNING), WorkflowTurned),
@@ -131,22 +131,22 @@ def test_a_result_is_handed_over_even_if_its_outcome_cannot_be_written(write: Wr
         (StatusView(7, 0, Phase.SUCCEEDED), Rejected),
     ],
 )
-def test_the_fence_stops_a_call_whose_workflow_no_longer_runs(echo: StatusView, error: type[AmendsError]) -> None:
-    world = FlowDriver(echo=echo)
+def test_the_fence_stops_a_call_whose_workflow_no_longer_runs(status: StatusView, error: type[AmendsError]) -> None:
+    world = FlowDriver(status=status)
     with pytest.raises(error):
-        world.drive(call_flow(call(), TERMS))
+        world.drive(call_flow(call(), CONFIG))
     assert world.written() == ["STARTED", "NOT_EXECUTED*"]
     assert not world.invoked()
 
 
 def test_the_fence_stops_a_call_whose_job_another_worker_has_just_taken_over() -> None:
     taken_over = StatusView(7, 0, Phase.RUNNING, superseded=True, is_foreign=True)
-    world = FlowDriver(echo=taken_over)
+    world = FlowDriver(status=taken_over)
     with pytest.raises(AlreadyRunning, match="has taken it over"):
-        world.drive(call_flow(call(), replace(TERMS, retry_within_ms=60_000)))
+        world.drive(call_flow(call(), replace(CONFIG, retry_within_ms=60_000)))
     assert world.written() == ["STARTED", "NOT_EXECUTED*"]
     assert not world.invoked()
-    assert FlowDriver(echo=taken_over).drive(call_flow(call(), TERMS)) == GOOD  # two agents may share a plain workflow
+    assert FlowDriver(status=taken_over).drive(call_flow(call(), CONFIG)) == GOOD  # agents may share a plain workflow
 
 
 @pytest.mark.failure_case("C17")
@@ -154,10 +154,10 @@ def test_the_fence_stops_a_call_whose_job_another_worker_has_just_taken_over() -
 def test_a_process_that_slept_for_half_a_lease_does_not_call(took_ms: int, called: bool) -> None:
     world = FlowDriver(clock_ms=[100, 100 + took_ms])
     if called:
-        world.drive(call_flow(call(), TERMS))
+        world.drive(call_flow(call(), CONFIG))
     else:
         with pytest.raises(LedgerUnavailable, match="half of its lease"):
-            world.drive(call_flow(call(), TERMS))
+            world.drive(call_flow(call(), CONFIG))
         assert world.written() == ["STARTED", "NOT_EXECUTED*"]
     assert bool(world.invoked()) is called
 
@@ -165,14 +165,14 @@ def test_a_process_that_slept_for_half_a_lease_does_not_call(took_ms: int, calle
 def test_a_rolled_back_workflow_makes_no_call_and_writes_nothing() -> None:
     world = FlowDriver(latest_status=StatusView(7, 1, Phase.TURNED, story="the charge was refunded"))
     with pytest.raises(WorkflowTurned, match="the charge was refunded"):
-        world.drive(call_flow(call(), TERMS))
+        world.drive(call_flow(call(), CONFIG))
     assert world.kinds() == ["AwaitStatus"]
 
 
 def test_no_call_is_made_without_a_processor_or_with_a_pending_outcome() -> None:
     for world in (FlowDriver(latest_status=None), FlowDriver(are_writes_done=False)):
         with pytest.raises(LedgerUnavailable):
-            world.drive(call_flow(call(), TERMS))
+            world.drive(call_flow(call(), CONFIG))
         assert not world.written()
 
 
@@ -182,18 +182,18 @@ def test_arguments_too_large_for_the_ledger_are_refused_before_the_call() -> Non
     large = call()
     large = type(large)(large.contract, large.contract_bytes, {"text": "x" * 600_000})
     with pytest.raises(Rejected, match="600011 bytes"):
-        world.drive(call_flow(large, TERMS))
+        world.drive(call_flow(large, CONFIG))
     assert not world.effects
 
 
 def test_a_result_too_large_for_the_ledger_is_truncated_and_its_undo_arguments_are_kept() -> None:
     world = FlowDriver(body=Returned({"id": "ch_1", "text": "x" * 5_000_000}))
-    world.drive(call_flow(call(), TERMS))
-    fact = world.steps()[-1]
-    assert fact.status is StepStatus.SUCCEEDED
-    assert fact.payload_digest is not None
-    assert len(encode(fact)) < 1_000_000
-    assert fact.undo_arguments == b'{"charge":"ch_1"}'
+    world.drive(call_flow(call(), CONFIG))
+    event = world.steps()[-1]
+    assert event.status is StepStatus.SUCCEEDED
+    assert event.payload_digest is not None
+    assert len(encode(event)) < 1_000_000
+    assert event.undo_arguments == b'{"charge":"ch_1"}'
 
 
 TOO_LARGE = Unwritten("MSG_SIZE_TOO_LARGE", too_large=True)
@@ -201,12 +201,12 @@ TOO_LARGE = Unwritten("MSG_SIZE_TOO_LARGE", too_large=True)
 
 def test_an_outcome_too_large_for_the_ledger_is_written_without_the_result() -> None:
     world = FlowDriver(writes=[OK, TOO_LARGE, OK])
-    assert world.drive(call_flow(call(), TERMS)) == GOOD
+    assert world.drive(call_flow(call(), CONFIG)) == GOOD
     assert world.written() == ["STARTED", "SUCCEEDED", "SUCCEEDED"]
-    fact = world.steps()[-1]
-    assert fact.output_payload is None
-    assert fact.payload_digest is not None
-    assert fact.undo_arguments == b'{"charge":"ch_1"}'
+    event = world.steps()[-1]
+    assert event.output_payload is None
+    assert event.payload_digest is not None
+    assert event.undo_arguments == b'{"charge":"ch_1"}'
 
 
 def test_an_oversized_outcome_drops_its_after_image_last() -> None:
@@ -214,20 +214,20 @@ def test_an_oversized_outcome_drops_its_after_image_last() -> None:
     body = Returned(Reported({"id": "ch_1"}, {}, written="ours"))
     for refusals, written in ((1, b'"ours"'), (2, None)):
         world = FlowDriver(body=body, writes=[OK, *[TOO_LARGE] * refusals, OK])
-        world.drive(call_flow(call(), TERMS))
+        world.drive(call_flow(call(), CONFIG))
         assert world.steps()[-1].output_payload is None
         assert world.steps()[-1].written == written
 
 
 def test_an_intent_larger_than_the_ledger_takes_is_refused_for_its_size() -> None:
     with pytest.raises(Rejected, match=r"max\.message\.bytes"):
-        FlowDriver(writes=[TOO_LARGE]).drive(call_flow(call(), TERMS))
+        FlowDriver(writes=[TOO_LARGE]).drive(call_flow(call(), CONFIG))
 
 
 def test_resource_ids_of_any_kind_are_recorded_as_texts() -> None:
     ids = {"charge": 5, "\ud800": None}
     world = FlowDriver(body=Returned(Reported({"id": "ch_1"}, ids)))  # type: ignore[arg-type]
-    world.drive(call_flow(call(), TERMS))
+    world.drive(call_flow(call(), CONFIG))
     assert decode(encode(world.steps()[-1])) == world.steps()[-1]
     assert world.steps()[-1].external_resource_ids["charge"] == "5"
 
@@ -253,10 +253,10 @@ _LOOP.append(_LOOP)
 def test_whatever_a_tool_returns_something_is_recorded(value: object) -> None:
     body = Returned(value)
     world = FlowDriver(body=body)
-    assert world.drive(call_flow(call(), TERMS)) is body
-    fact = world.steps()[-1]
-    assert fact.status is StepStatus.SUCCEEDED
-    assert decode(encode(fact)) == fact
+    assert world.drive(call_flow(call(), CONFIG)) is body
+    event = world.steps()[-1]
+    assert event.status is StepStatus.SUCCEEDED
+    assert decode(encode(event)) == event
 
 
 class _Speechless(Exception):  # noqa: N818
@@ -268,11 +268,11 @@ class _Speechless(Exception):  # noqa: N818
 @pytest.mark.parametrize("error", [_Speechless(), ValueError("\ud800"), ValueError("x" * 10_000_000), OSError(_LOOP)])
 def test_whatever_a_tool_raises_something_is_recorded(error: Exception) -> None:
     world = FlowDriver(body=Raised(error))
-    world.drive(call_flow(call(), TERMS))
-    fact = world.steps()[-1]
-    assert fact.error is not None
-    assert len(encode(fact)) < 10_000
-    assert decode(encode(fact)) == fact
+    world.drive(call_flow(call(), CONFIG))
+    event = world.steps()[-1]
+    assert event.error is not None
+    assert len(encode(event)) < 10_000
+    assert decode(encode(event)) == event
 
 
 def test_a_tool_that_returns_what_has_not_run_yet_is_unknown() -> None:
@@ -280,36 +280,36 @@ def test_a_tool_that_returns_what_has_not_run_yet_is_unknown() -> None:
         yield 1
 
     world = FlowDriver(body=Returned(later()))
-    world.drive(call_flow(call(), TERMS))
+    world.drive(call_flow(call(), CONFIG))
     assert world.written() == ["STARTED", "UNKNOWN"]
 
 
 def test_undo_arguments_of_the_input_alone_travel_in_the_intent() -> None:
     by_input = UndoTerms("payments.charge", "payments", arguments={"customer": "input.customer"})
     world = FlowDriver(body=Raised(TimeoutError()))
-    world.drive(call_flow(call(undo=by_input), TERMS))
+    world.drive(call_flow(call(undo=by_input), CONFIG))
     assert world.steps()[0].undo_arguments == b'{"customer":"cus_1"}'
 
 
 def test_an_undo_that_cannot_be_resolved_does_not_hide_the_success() -> None:
     world = FlowDriver(body=Returned({"no": "id"}))
-    world.drive(call_flow(call(), TERMS))
-    fact = world.steps()[-1]
-    assert (fact.status, fact.undo_arguments) == (StepStatus.SUCCEEDED, None)
-    assert "output.id" in fact.attributes["undo_unresolved"]
+    world.drive(call_flow(call(), CONFIG))
+    event = world.steps()[-1]
+    assert (event.status, event.undo_arguments) == (StepStatus.SUCCEEDED, None)
+    assert "output.id" in event.attributes["undo_unresolved"]
 
 
 def test_a_secret_is_not_in_a_recorded_error() -> None:
     world = FlowDriver(body=Raised(ValueError("bad token sk_live_1")))
     plain = call()
-    world.drive(call_flow(type(plain)(plain.contract, plain.contract_bytes, {}, secrets=("sk_live_1",)), TERMS))
+    world.drive(call_flow(type(plain)(plain.contract, plain.contract_bytes, {}, secrets=("sk_live_1",)), CONFIG))
     assert world.steps()[-1].error is not None
     assert b"sk_live_1" not in encode(world.steps()[-1])
 
 
 def test_resource_ids_of_a_recorded_step_are_on_its_outcome() -> None:
     world = FlowDriver(body=Returned(Reported({"id": "ch_1"}, {"charge": "ch_1"})))
-    world.drive(call_flow(call(), TERMS))
+    world.drive(call_flow(call(), CONFIG))
     assert world.steps()[-1].external_resource_ids == {"charge": "ch_1", "output:charge": "ch_1"}
     assert world.steps()[-1].output_payload == b'{"id":"ch_1"}'
 
@@ -324,7 +324,7 @@ LENGTH = 10
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError()), Raised(KeyboardInterrupt())])
 def test_a_process_killed_at_any_point_never_called_without_an_intent(point: int, body: Result) -> None:
     world = FlowDriver(body=body)
-    flow = call_flow(call(), TERMS)
+    flow = call_flow(call(), CONFIG)
     answer = None
     for _ in range(point):
         try:
@@ -334,7 +334,7 @@ def test_a_process_killed_at_any_point_never_called_without_an_intent(point: int
     flow.close()  # dropped as a killed process drops it: it must not try to do anything more
     if world.invoked():
         before = world.kinds().index("Invoke")
-        assert any(isinstance(e, WriteEvent) and e.fact.status.value == "STARTED" for e in world.effects[:before])
+        assert any(isinstance(e, WriteEvent) and e.event.status.value == "STARTED" for e in world.effects[:before])
 
 
 @pytest.mark.failure_case("C3")
@@ -345,7 +345,7 @@ def test_an_interruption_at_any_point_passes_and_leaves_no_attempt_open(
 ) -> None:
     world = FlowDriver(interrupt_at=point, interruption=interruption)
     with pytest.raises(type(interruption)):
-        world.drive(call_flow(call(), TERMS))
+        world.drive(call_flow(call(), CONFIG))
     after = world.effects[point + 1 :]
     assert all(isinstance(effect, QueueEvent) for effect in after), "an interrupted flow must not wait"
     written = world.written()
@@ -361,9 +361,9 @@ def test_an_interruption_at_any_point_passes_and_leaves_no_attempt_open(
 @pytest.mark.parametrize("body", [GOOD, Raised(ValueError()), Raised(KeyboardInterrupt())])
 def test_an_observed_call_waits_for_nothing_but_its_body(body: Result) -> None:
     world = FlowDriver(
-        body=body, latest_status=None, are_writes_done=False, writes=[DOWN], echo=StatusView(7, 3, Phase.TURNED)
+        body=body, latest_status=None, are_writes_done=False, writes=[DOWN], status=StatusView(7, 3, Phase.TURNED)
     )
-    assert world.drive(observed_flow(call(), TERMS, RUNNING)) is body
+    assert world.drive(observed_flow(call(), CONFIG, RUNNING)) is body
     assert world.kinds() == ["ReadClock", "Admit", "QueueEvent", "Invoke", "ReadClock", "QueueEvent"]
 
 
@@ -371,5 +371,5 @@ def test_an_observed_call_is_made_with_arguments_that_are_too_large_to_record() 
     world = FlowDriver()
     large = call()
     large = type(large)(large.contract, large.contract_bytes, {"text": "x" * 600_000})
-    assert world.drive(observed_flow(large, TERMS, RUNNING)) == GOOD
-    assert all(len(encode(fact)) < 10_000 for fact in world.facts() if isinstance(fact, StepEvent))
+    assert world.drive(observed_flow(large, CONFIG, RUNNING)) == GOOD
+    assert all(len(encode(event)) < 10_000 for event in world.events() if isinstance(event, StepEvent))

@@ -17,7 +17,7 @@ from amends.schemas.serialization.codec import encode
 from amends.tools import Present
 from amends.tools.signing.callback_tokens import CallbackToken
 
-FACT_BYTES_MAX = RECORD_BYTES_MAX - 20_000
+EVENT_BYTES_MAX = RECORD_BYTES_MAX - 20_000
 """What leaves room for the undo's arguments, a trace and headers."""
 
 
@@ -36,9 +36,9 @@ def probed(output: object, ids: Mapping[str, str]) -> Resolution:
 
 def called_back(output: object, ids: Mapping[str, str]) -> Resolution:
     token = CallbackToken("w", 0, "t", "p1", started_offset=1)
-    fact = build_callback_event(token, Present(output, ids, "e" * 1_000), None, "callback")
-    assert isinstance(fact, Resolution)
-    return fact
+    event = build_callback_event(token, Present(output, ids, "e" * 1_000), None, "callback")
+    assert isinstance(event, Resolution)
+    return event
 
 
 FINDERS = [probed, called_back]
@@ -61,10 +61,10 @@ def test_an_id_that_grows_too_long_by_escaping_is_omitted_and_not_truncated() ->
 def test_a_result_leaves_room_for_the_ids_beside_it(
     find: Callable[[object, Mapping[str, str]], Resolution], longest: int
 ) -> None:
-    """A fact that is too large is written for ever, or its webhook sent for ever."""
+    """An event that is too large is written for ever, or its webhook sent for ever."""
     ids = {f"{number:03}" + "\U0001f600" * 1_000: "\U0001f600" * longest for number in range(100)}
-    fact = find("x" * (900 * 1024 - 2), ids)
-    assert list(fact.external_resource_ids.values()) == list(ids.values())
-    assert fact.output_payload is not None
-    assert is_cut(fact.output_payload)
-    assert len(encode(fact)) <= FACT_BYTES_MAX
+    event = find("x" * (900 * 1024 - 2), ids)
+    assert list(event.external_resource_ids.values()) == list(ids.values())
+    assert event.output_payload is not None
+    assert is_cut(event.output_payload)
+    assert len(encode(event)) <= EVENT_BYTES_MAX

@@ -9,7 +9,7 @@ from amends.compensators.execution.transport import build_auth_headers
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.errors import SettingsWrong
 from amends.kafka.settings import load_settings
-from amends.producers.execution.overlay_file import read_overlay
+from amends.producers.execution.overlay_file import read_overrides
 from amends.tools.errors import ContractError, NoHandler
 from amends.tools.signing.callback_tokens import token_secrets
 
@@ -43,7 +43,7 @@ def callback_secrets(file, monkeypatch):
 
 
 def contracts(file, _):
-    return read_overlay(file)["tools"]["a.b"]["residue"]
+    return read_overrides(file)["tools"]["a.b"]["residue"]
 
 
 READERS = pytest.mark.parametrize(

@@ -95,10 +95,10 @@ def test_a_contract_within_a_record_is_never_framed(registry: FakeRegistry) -> N
 
 def test_an_amends_record_is_read_by_its_header_without_a_registry(registry: FakeRegistry) -> None:
     known(registry)
-    fact = least(Timeout)
-    value, headers = encode_value(fact), headers_of(fact, source="/s", event_id="1")
+    event = least(Timeout)
+    value, headers = encode_value(event), headers_of(event, source="/s", event_id="1")
     use_framing(None)
-    assert decode(value, Stored(headers)) == fact
+    assert decode(value, Stored(headers)) == event
     with pytest.raises(UnreadableRecord, match="AMENDS_SCHEMA_REGISTRY__URL"):
         decode(value)
 

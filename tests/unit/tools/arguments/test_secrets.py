@@ -66,7 +66,7 @@ def assert_fails_without_the_secret() -> Iterator[None]:
     with memory_runtime() as memory:
         with pytest.raises(ValueError, match="hunter2"), workflow("w"):
             yield
-        written = b"".join(encode(fact) for fact in memory.ledger.facts("w"))
+        written = b"".join(encode(event) for event in memory.ledger.events("w"))
     assert b"refused: " in written
     assert b"hunter2" not in written
 

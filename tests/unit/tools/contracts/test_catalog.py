@@ -164,7 +164,7 @@ def test_the_key_replaces_the_models_value_and_secrets_stay_out_of_the_ledger(pi
     assert received[0]["card"] == "4242424242"
     assert received[0]["request-id"] not in ("first", "second")
     assert set(decode_payload(pipeline.steps("w")[0].input_payload)) == {"from", "card"}
-    assert "4242424242" not in repr(pipeline.all_facts())
+    assert "4242424242" not in repr(pipeline.all_events())
 
 
 def test_without_a_contract_only_the_same_call_id_is_a_repeat(pipeline):

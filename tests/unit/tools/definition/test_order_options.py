@@ -41,8 +41,8 @@ async def rent(where: str) -> dict[str, str]:
 async def end_rent(rent: str) -> None: ...
 
 
-def facts(memory: Any, workflow_id: str) -> list[StepEvent]:
-    return [fact for fact in memory.ledger.facts(workflow_id) if isinstance(fact, StepEvent)]
+def events(memory: Any, workflow_id: str) -> list[StepEvent]:
+    return [event for event in memory.ledger.events(workflow_id) if isinstance(event, StepEvent)]
 
 
 def test_the_contract_says_what_an_undo_covers_and_with_which_tool_an_agent_does_the_same() -> None:
@@ -68,7 +68,7 @@ def test_a_call_records_what_it_uses_touches_and_makes() -> None:
         with workflow("w-flow"):
             cart = make_cart("shop-1")
             add_item(cart["id"], 3)
-        made, done, item, _ = facts(memory, "w-flow")
+        made, done, item, _ = events(memory, "w-flow")
     assert made.status is StepStatus.STARTED
     assert made.data_flow == RULES
     assert made.uses == (id_digest("shop-1"),)
@@ -84,7 +84,7 @@ def test_equal_calls_have_one_digest_whatever_their_call_ids() -> None:
         with workflow("w-equal"):
             add_item.options(call_id="one", repeatable=True)("cart-1", 1)
             add_item.options(call_id="two", repeatable=True)(amount=1, cart="cart-1")
-        first, _, second, _ = facts(memory, "w-equal")
+        first, _, second, _ = events(memory, "w-equal")
     assert first.call_digest == second.call_digest
 
 
@@ -92,10 +92,10 @@ def test_a_call_declares_its_dependencies_by_call_id_or_step_id() -> None:
     with memory_runtime() as memory:
         with workflow("w-after"):
             make_cart.options(call_id="cart")("shop-1")
-            started = facts(memory, "w-after")[0]
+            started = events(memory, "w-after")[0]
             options(add_item, after=["cart"])("x-1", 1)
             add_item.options(after=[started.step_id])("x-2", 1)
-        told = [fact.after for fact in facts(memory, "w-after") if fact.status is StepStatus.STARTED]
+        told = [event.after for event in events(memory, "w-after") if event.status is StepStatus.STARTED]
     assert told == [(), (started.step_id,), (started.step_id,)]
 
 
@@ -107,7 +107,7 @@ def test_a_call_in_a_task_records_the_same() -> None:
 
     with memory_runtime() as memory:
         asyncio.run(agent())
-        first, done, second, _ = facts(memory, "w-async")
+        first, done, second, _ = events(memory, "w-async")
     assert (first.uses, done.makes, second.after) == (
         (id_digest("flat-1"),),
         (id_digest("rent-0001"),),

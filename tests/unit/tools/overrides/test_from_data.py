@@ -169,7 +169,7 @@ def test_a_class_without_its_undo_is_unclassified_until_an_override_adds_one() -
     assert contract_from("shop.order", {"undo": UNDO}, over=bare).effect is Effect.REVERSIBLE
 
 
-# --- the overlay ----------------------------------------------------------------------------------------------------
+# --- the override file ----------------------------------------------------------------------------------------------
 
 
 def test_an_override_changes_only_what_it_names() -> None:
@@ -311,13 +311,15 @@ def test_an_invalid_override_file_is_rejected_at_the_start(tmp_path: Path, text:
 
 
 @pytest.mark.parametrize(
-    ("by_code", "overlay", "residue"),
+    ("by_code", "overrides", "residue"),
     [(False, False, "the server's"), (True, False, "the code's"), (False, True, "ours"), (True, True, "ours")],
 )
-def test_code_wins_over_the_server_and_the_override_file_over_both(by_code: bool, overlay: bool, residue: str) -> None:
+def test_code_wins_over_the_server_and_the_override_file_over_both(
+    by_code: bool, overrides: bool, residue: str
+) -> None:
     contract = contract_from("shop.order", undone_by(residue="the code's")) if by_code else None
     with memory_runtime() as memory:
-        memory.runtime.sources = ContractSources({"tools": {"shop.order": {"residue": "ours"}} if overlay else {}})
+        memory.runtime.sources = ContractSources({"tools": {"shop.order": {"residue": "ours"}} if overrides else {}})
         name = memory.runtime.sources.learn("shop", "order", OF_SERVER)
         with workflow("w"), recorder.step(name, contract=contract) as step:
             step.succeed({"id": 1})

@@ -246,7 +246,7 @@ def select_runs(wanted: BulkFilter, context: Context) -> list[tuple[RollbackTarg
 
 def _tenant(workflow_id: str, started_offset: int, context: Context) -> str | None:
     entries = context.state.entries(workflow_id) if workflow_id else ()
-    start = next((entry.fact for entry in entries if entry.offset == started_offset), None)
+    start = next((entry.event for entry in entries if entry.offset == started_offset), None)
     return start.attributes.get(TENANT) if isinstance(start, WorkflowEvent) else None
 
 
@@ -256,7 +256,7 @@ def _amount(action: Action, incident: Incident, context: Context) -> Money | Non
         return share.sent
     money = money_of(incident.attributes)
     if money is None and incident.step_id is not None:  # the stored incidents of 0.2.0 have no amount
-        events = (entry.fact for entry in reversed(context.state.entries(incident.workflow_id)))
+        events = (entry.event for entry in reversed(context.state.entries(incident.workflow_id)))
         calls = (event for event in events if isinstance(event, StepEvent) and event.step_id == incident.step_id)
         money = next(filter(None, (money_of(call.attributes) for call in calls)), None)
     return money
@@ -296,7 +296,7 @@ def _advance_probe(member: BulkMember, incident: Incident, context: Context) -> 
     stage = next_reconciliation_stage(step, UNKNOWN, contract, marked=is_marked, now_ms=context.now_ms).stage
     if step.undo is None and stage is not ReconciliationStage.INCIDENT:
         return replace(member, state=MemberState.WRITTEN, note="")
-    events = (entry.fact for entry in reversed(history.entries) if isinstance(entry.fact, Resolution))
+    events = (entry.event for entry in reversed(history.entries) if isinstance(entry.event, Resolution))
     answers = (event for event in events if event.step_id == step.step_id and event.probe_number is not None)
     error = next((answer.error for answer in answers), None)
     why = "the probe cannot tell whether the call took effect" if error is None else f"{error.type}: {error.message}"

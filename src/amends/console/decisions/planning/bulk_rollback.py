@@ -28,7 +28,7 @@ def _list_starts(workflow_id: str, context: Context) -> list[int]:
     return [
         entry.offset
         for entry in context.state.entries(workflow_id)
-        if isinstance(event := entry.fact, WorkflowEvent)
+        if isinstance(event := entry.event, WorkflowEvent)
         and event.status is WorkflowStatus.STARTED
         and event.workflow_offset < 0
     ]
@@ -40,7 +40,7 @@ def _replay_footprint(run: RunId, context: Context) -> Footprint | None:
     tables = {}
     claims = {}
     for entry in history.entries:
-        if isinstance(event := entry.fact, StepEvent):
+        if isinstance(event := entry.event, StepEvent):
             resources[event.step_id] |= event.external_resource_ids
             if rows := read_row_counts(event):
                 claims[event.step_id] = read_row_claims(event)

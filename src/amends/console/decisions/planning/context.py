@@ -11,7 +11,7 @@ from amends.console.decisions.planning.plan import NotFound
 from amends.console.views.read_model import DeadLetterRow, WorkflowFilter
 from amends.console.views.replay import is_heartbeat_timeout
 from amends.console.views.steps import LedgerEntry
-from amends.schemas.commands import Incident, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord
 from amends.schemas.facts import UNKNOWN_OFFSET
 
 
@@ -24,10 +24,10 @@ class StateView(Protocol):
     def open_incidents(self, workflow_id: str | None = None) -> Sequence[Incident]:
         """Return the open incidents of one workflow, or all of them."""
 
-    def status(self, workflow_id: str) -> WorkflowEcho | None:
+    def status(self, workflow_id: str) -> StatusRecord | None:
         """Return a workflow's latest status record."""
 
-    def statuses(self, wanted: WorkflowFilter) -> Sequence[WorkflowEcho]:
+    def statuses(self, wanted: WorkflowFilter) -> Sequence[StatusRecord]:
         """Return the status records that match, and possibly others."""
 
     def names(self, kind: str) -> Iterable[str]:

@@ -15,7 +15,7 @@ from amends.console.views.steps import LedgerEntry
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import StoredIncident
 from amends.processors.model.state.step import Step
-from amends.schemas.commands import Incident, WorkflowEcho
+from amends.schemas.commands import Incident, StatusRecord
 from amends.schemas.facts import Party, Resolution, WorkflowEvent
 from amends.schemas.rules.operator_actions import Action, action_of
 
@@ -71,14 +71,14 @@ class RunHistory:
 
 
 def replay_run(
-    workflow_id: str, started_offset: int, entries: Sequence[LedgerEntry], status: WorkflowEcho | None = None
+    workflow_id: str, started_offset: int, entries: Sequence[LedgerEntry], status: StatusRecord | None = None
 ) -> RunHistory:
     """Return the history of the run that began at `started_offset`. The arguments are those of `replay_entries`."""
     run = replay_entries(workflow_id, started_offset, entries, status)
     decisions = (
         RecordedDecision(entry.offset, entry.appended_at_ms, event, _find_effect(event, run.outcomes.get(entry.offset)))
         for entry in run.entries
-        if isinstance(event := entry.fact, Resolution | WorkflowEvent) and event.writer is Party.PERSON
+        if isinstance(event := entry.event, Resolution | WorkflowEvent) and event.writer is Party.PERSON
     )
     return RunHistory(run.entries, tuple(decisions), run.workflow, run.ever_open)
 

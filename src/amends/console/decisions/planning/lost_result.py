@@ -16,7 +16,7 @@ from amends.processors.output.summaries import WHOLE_RESULT, describe_values, li
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.tools.arguments.expressions import Unresolved, resolve
-from amends.tools.step import step_from_facts
+from amends.tools.step import step_from_events
 
 
 def with_lost_values(event: Resolution, request: ActionRequest, history: RunHistory) -> Resolution:
@@ -40,11 +40,11 @@ def with_lost_values(event: Resolution, request: ActionRequest, history: RunHist
     if not contract.undo.arguments:
         return replace(event, undo_arguments=b"{}", output_payload=encode_payload(given[WHOLE_RESULT]))
     sources = {**contract.undo.arguments, **{name: f"output.{json.dumps(name)}" for name in needed}}
-    events = (entry.fact for entry in history.entries if isinstance(entry.fact, StepEvent))
+    events = (entry.event for entry in history.entries if isinstance(entry.event, StepEvent))
     started = next((each for each in events if each.step_id == step.step_id and each.input_payload), None)
     if started is None:
         raise Refused("the ledger no longer holds the call's arguments: use mark-undone or accept-loss")
-    call = step_from_facts(started, None, key="")
+    call = step_from_events(started, None, key="")
     completed = replace(contract, undo=replace(contract.undo, arguments=sources))
     resolved = resolve(completed, input=call.input, output=given, captured=call.captured)
     if isinstance(resolved, Unresolved):

@@ -77,7 +77,7 @@ def _first_sent_at_ms(step_id: str, undo: Undo, history: RunHistory) -> int | No
     forgotten the attempt that may have taken effect.
     """
     for entry in history.entries:
-        event = entry.fact
+        event = entry.event
         if isinstance(event, UndoEvent) and (event.step_id, event.generation, event.status) == (
             step_id,
             undo.generation,

@@ -12,11 +12,11 @@ from amends.console.views.money import Money
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.edited_undos import find_amount_sent, find_share
 from amends.processors.model.state.step import Step
-from amends.schemas.facts import Decision, Fact, Resolution
+from amends.schemas.facts import Decision, LedgerEvent, Resolution
 
 
 def list_stakes(
-    workflow: Workflow | None, step_id: str = "", event: Fact | None = None
+    workflow: Workflow | None, step_id: str = "", event: LedgerEvent | None = None
 ) -> tuple[list[Money | None], list[str]]:
     """Return the amounts of a step, or else of the run's calls that remain in effect, and the ids of such children.
 
@@ -33,7 +33,7 @@ def list_stakes(
     return amounts, list({step.child.workflow_id: 0 for step in steps if step.child})
 
 
-def _find_stake(workflow: Workflow, step: Step, event: Fact | None) -> Money | None:
+def _find_stake(workflow: Workflow, step: Step, event: LedgerEvent | None) -> Money | None:
     if isinstance(event, Resolution) and event.decision is Decision.EDIT_ARGS:
         return find_amount_sent(step, workflow.contract_of(step), event.undo_arguments or b"")
     if isinstance(event, Resolution) and event.decision is Decision.ACCEPT_LOSS:

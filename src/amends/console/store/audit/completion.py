@@ -28,7 +28,7 @@ from amends.console.views.money import Money, add_money
 from amends.console.views.replay import StoredRecord
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.transitions.child_side import is_request
-from amends.schemas.facts import Fact, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, WorkflowEvent
 
 logger = logging.getLogger(__name__)
 
@@ -94,7 +94,7 @@ def _itemize(batch: ReplayBatch, parent: RunId, child_id: str, loss: ResultEntry
 def _track(batch: ReplayBatch, workflow_id: str, run: int, tenant: str) -> tuple[Workflow | None, ResultTracker]:
     trackers: list[ResultTracker] = []
 
-    def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
+    def visit(record: StoredRecord, event: LedgerEvent | None, workflow: Workflow | None) -> None:
         if workflow is not None and workflow.header.started_offset == run:
             if not trackers:
                 trackers.append(ResultTracker(has_start=record.offset == run))
@@ -111,7 +111,7 @@ def derive_amounts(
     latest: list[Workflow] = []
     stakes: list[Stakes] = []
 
-    def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
+    def visit(record: StoredRecord, event: LedgerEvent | None, workflow: Workflow | None) -> None:
         if workflow is not None and workflow.header.started_offset == run:
             latest[:] = [workflow]
         if record.offset == offset and latest:
@@ -149,7 +149,7 @@ def _find_child_stakes(batch: ReplayBatch, child_id: str, run: int, parent: RunI
     """Return what was at stake in a run at a time, or None if it is not this parent's child."""
     stakes: list[Stakes] = []
 
-    def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
+    def visit(record: StoredRecord, event: LedgerEvent | None, workflow: Workflow | None) -> None:
         is_asked = isinstance(event, WorkflowEvent) and is_request(event)
         is_later = record.appended_at_ms > at_ms - CLOCK_SKEW_MS * is_asked
         if is_later and not stakes and workflow is not None and workflow.header.started_offset == run:

@@ -30,7 +30,7 @@ from amends.processors.model.step_queries import call_status, find_open_incident
 from amends.processors.transitions.child_side import CHILD_GONE, SHARED_WORK
 from amends.schemas.attributes.decisions import KIND
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Decision, Fact, Origin, Party, Resolution, WorkflowEvent
+from amends.schemas.facts import Decision, LedgerEvent, Origin, Party, Resolution, WorkflowEvent
 from amends.schemas.keys import digest
 
 _CONTRADICTION = "contradiction"
@@ -52,7 +52,7 @@ class Moment(NamedTuple):
 
     workflow: Workflow
     tenant: str
-    event: Fact | None
+    event: LedgerEvent | None
     offset: int
     at_ms: int
 

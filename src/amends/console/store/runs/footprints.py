@@ -24,7 +24,7 @@ from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.config import PartitionConfig
 from amends.processors.model.state.base import truncate_text
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Fact
+from amends.schemas.facts import LedgerEvent
 
 _DECODER = json.Decoder(Footprint)
 _COLUMNS = (
@@ -132,7 +132,7 @@ class RunReader:
     def _replay(self, workflow_id: str) -> dict[RunId, Footprint]:
         trackers: dict[int, RunTracker] = {}
 
-        def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
+        def visit(record: StoredRecord, event: LedgerEvent | None, workflow: Workflow | None) -> None:
             if workflow is not None:
                 if (run := workflow.header.started_offset) not in trackers:
                     trackers[run] = RunTracker(0, run, is_stored=True)

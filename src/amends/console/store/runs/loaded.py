@@ -20,7 +20,7 @@ from amends.console.store.runs.tracker import RunTracker
 from amends.console.views.replay import StoredRecord, WorkflowReplay
 from amends.processors.aggregate.workflow import Workflow
 from amends.schemas.commands import Phase
-from amends.schemas.facts import Fact
+from amends.schemas.facts import LedgerEvent
 
 logger = logging.getLogger(__name__)
 
@@ -61,7 +61,7 @@ class LoadedWorkflow:
             misplaced: The offsets of the records that are not in their run's partition.
         """
 
-        def visit(record: StoredRecord, event: Fact | None, workflow: Workflow | None) -> None:
+        def visit(record: StoredRecord, event: LedgerEvent | None, workflow: Workflow | None) -> None:
             run = runs[record.offset] = runs[record.offset] if workflow is None else workflow.header.started_offset
             context = build_context(record, record.gaps, record.ignored)
             tracker = self.track(run, partitions.get(run, self.partition))

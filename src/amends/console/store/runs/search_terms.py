@@ -13,7 +13,7 @@ from collections.abc import Iterable
 
 from amends.processors.model.state.base import truncate_text
 from amends.schemas.attributes.incidents import REQUESTED_BY
-from amends.schemas.facts import Fact, StepEvent, WorkflowEvent
+from amends.schemas.facts import LedgerEvent, StepEvent, WorkflowEvent
 
 NAMES = ("agent", "tool", "tenant", "release")
 WORDS_MAX = 16
@@ -40,7 +40,7 @@ def matches(text: str, record: str) -> bool:
     return f" {mark_words(text)}" in f" {mark_words(record)}"
 
 
-def find_requester(event: Fact | None) -> str:
+def find_requester(event: LedgerEvent | None) -> str:
     """Return the user for whom a run acts. Before 1.0, only a request for approval named that user."""
     if type(event) is StepEvent and event.approval is not None:
         return event.approval.requested_by

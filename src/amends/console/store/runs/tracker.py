@@ -40,9 +40,9 @@ from amends.schemas.commands import Phase
 from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import (
     ALREADY_RESTORED,
-    Carry,
-    Fact,
+    LedgerEvent,
     Resolution,
+    Snapshot,
     StepEvent,
     StepStatus,
     UndoEvent,
@@ -106,7 +106,7 @@ class RunTracker:
     def last_offset(self) -> int:
         return self._offsets[-1]
 
-    def note(self, offset: int, at_ms: int, context: str | None, event: Fact | None) -> None:
+    def note(self, offset: int, at_ms: int, context: str | None, event: LedgerEvent | None) -> None:
         """Take the run's next record. `event` is None if the record was not applied to the run."""
         self._offsets.append(offset)
         self._times.append(at_ms)
@@ -130,15 +130,15 @@ class RunTracker:
             self._note_resources(event)
         elif type(event) is WorkflowEvent and event.status is WorkflowStatus.STARTED:
             self._is_named = RULES in event.attributes
-        elif event is None or type(event) is Carry:
+        elif event is None or type(event) is Snapshot:
             self._is_exceptional = True
 
-    def note_misplaced(self, offset: int, at_ms: int, event: Fact | None) -> None:
+    def note_misplaced(self, offset: int, at_ms: int, event: LedgerEvent | None) -> None:
         """Take a record from another partition. A summary could not name it, so the run keeps its copies."""
         self._is_exceptional = True
         self.note(self.last_offset if self._offsets else offset, at_ms, None, event)
 
-    def note_results(self, replay: WorkflowReplay, workflow: Workflow, event: Fact | None) -> None:
+    def note_results(self, replay: WorkflowReplay, workflow: Workflow, event: LedgerEvent | None) -> None:
         """Take the run as the record that was noted last has left it."""
         if may_have_results(workflow):
             self._results = self._results or ResultTracker(has_start=self._offsets[0] == self.run)

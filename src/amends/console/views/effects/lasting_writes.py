@@ -20,7 +20,7 @@ from amends.console.views.effects.claims import ROW, list_written, sets_value
 from amends.console.views.effects.written_values import WrittenValues, list_values
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.same_record import RecordName, declared_resources, name_of, name_record, record_keys
-from amends.processors.model.state.header import TURNED_PHASES
+from amends.processors.model.state.header import ROLLBACK_PHASES
 from amends.processors.model.state.step import PRESENT, Step
 from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DEAD, UNDONE, ClosedBy, Undo, UndoState
 from amends.processors.model.step_queries import call_status
@@ -66,7 +66,7 @@ Writes = Iterator[LastingWrite | UndoneValue]
 
 def is_rolled_back(workflow: Workflow, step: Step) -> bool:
     is_undone = step.undo is not None and step.undo.state is UNDONE
-    return is_undone or step.number in workflow.marked or workflow.header.phase in TURNED_PHASES
+    return is_undone or step.number in workflow.marked or workflow.header.phase in ROLLBACK_PHASES
 
 
 def list_kept(step: Step, contract: Contract | None, facts: StepFacts) -> Writes:

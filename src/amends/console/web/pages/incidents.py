@@ -163,8 +163,8 @@ def _read_step(
 def _find_requested_arguments(request: Request, approval: PendingApproval) -> bytes | None:
     """Return the arguments in the request's own event. Other events of its step may have different ones."""
     for entry in services_of(request).store.ledger_entries(approval.incident.workflow_id):
-        if entry.offset == approval.approval.requested_offset and isinstance(entry.fact, StepEvent):
-            return entry.fact.input_payload
+        if entry.offset == approval.approval.requested_offset and isinstance(entry.event, StepEvent):
+            return entry.event.input_payload
     return None
 
 

@@ -73,10 +73,10 @@ def show_workflow(request: Request, id: str, run: Annotated[int | None, Query(ge
 def show_events(request: Request, id: str, step: str | None = None, offset: int | None = None) -> Response:
     """Show one event, or the events of one step, without cutting any value."""
     events = [
-        (entry, {each.name: getattr(fact, each.name) for each in fields(fact) if each.name not in _BINARY_FIELDS})
+        (entry, {each.name: getattr(event, each.name) for each in fields(event) if each.name not in _BINARY_FIELDS})
         for entry in services_of(request).store.ledger_entries(id)
-        if (fact := entry.fact) is not None
-        if entry.offset == offset or (step is not None and getattr(fact, "step_id", None) == step)
+        if (event := entry.event) is not None
+        if entry.offset == offset or (step is not None and getattr(event, "step_id", None) == step)
     ]
     if not events:
         raise HTTPException(404, f"Workflow {id!r} has no such event. It may have expired from the ledger.")

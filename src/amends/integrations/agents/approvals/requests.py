@@ -12,7 +12,7 @@ from typing import Any, Literal, NamedTuple
 
 from amends.integrations.agents.conversation.notes import Note, WaitingCalls, read_note
 from amends.producers.extension.model import History, StatusView
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.keys import incident_id
 from amends.schemas.payload.codec import decode_payload
@@ -114,7 +114,7 @@ def find_requests(history: History) -> dict[str, tuple[int, StepEvent]]:
     return {id: each for id, each in latest.items() if each[1].approval and not is_withdrawal(each[1].approval)}
 
 
-def judge_request(recorded: RecordedRequest, status: WorkflowEcho | StatusView | None, now_ms: int) -> ApprovalRequest:
+def judge_request(recorded: RecordedRequest, status: StatusRecord | StatusView | None, now_ms: int) -> ApprovalRequest:
     """Return a request with its state, given the latest status of its own workflow."""
     request = recorded.describe()
     event = recorded.event

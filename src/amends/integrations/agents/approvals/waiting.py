@@ -22,7 +22,7 @@ from amends.integrations.agents.approvals.requests import (
 from amends.producers import Runtime
 from amends.producers.extension import SharedCondition, check_id, clock, recording_runtime
 from amends.producers.extension.model import NEWEST, filter_by_run
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.tools.definition.durations import Duration, duration_ms
 
 logger = logging.getLogger(__name__)
@@ -108,7 +108,7 @@ class _Watch:
         self._id = workflow_id
         self._runtime = recording_runtime(runtime)
         self._recorded: list[RecordedRequest] = []
-        self._statuses: dict[str, WorkflowEcho] = {}
+        self._statuses: dict[str, StatusRecord] = {}
         self._following = ExitStack()
         self._lock = threading.Lock()
         self.changed = SharedCondition()
@@ -147,7 +147,7 @@ class _Watch:
         following.close()
         self.changed.announce()
 
-    def _observe(self, status: WorkflowEcho | None) -> None:
+    def _observe(self, status: StatusRecord | None) -> None:
         if status is not None:
             with self._lock:
                 if self._statuses.get(status.workflow_id, status).folded_to <= status.folded_to:

@@ -12,7 +12,7 @@ from amends.producers.extension import clock, perform
 from amends.producers.extension.model import Request, Undoing, Work, find_tries, has_changes
 from amends.schemas.attributes.chats import ROLLED_BACK_AT
 from amends.schemas.attributes.undo_requests import UNDONE_BY
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.interrupted_turns import is_answered
 from amends.tools import read_only
 from amends.tools.definition.durations import duration_ms
@@ -54,14 +54,14 @@ def undo_last_request() -> str:
     return notes.UNDO_RESULT.format(receipt)
 
 
-def _was_stopped_without_changes(tasks: list[WorkflowEcho]) -> bool:
+def _was_stopped_without_changes(tasks: list[StatusRecord]) -> bool:
     """Return whether the last request has no answer, and none of its tries has changed anything."""
     if not tasks or is_answered(tasks[-1]):
         return False
     return not any(has_changes(each) for each in find_tries(tasks[-1], tasks))
 
 
-def _find_last_change(tasks: list[WorkflowEcho]) -> WorkflowEcho | None:
+def _find_last_change(tasks: list[StatusRecord]) -> StatusRecord | None:
     """Return the turn that "undo that" means.
 
     A turn that is undone counts too, or a repeat of the message would undo the one before it. But once the user has
@@ -76,7 +76,7 @@ def _find_last_change(tasks: list[WorkflowEcho]) -> WorkflowEcho | None:
     return changes[-1] if changes else None
 
 
-def _knows_of_undo(tries: list[WorkflowEcho], task: WorkflowEcho) -> bool:
+def _knows_of_undo(tries: list[StatusRecord], task: StatusRecord) -> bool:
     """Return whether an answered turn has seen its own undo of a task finish, or has followed the application's."""
     if task.phase is not Phase.COMPENSATED or UNDONE_BY not in task.attributes:
         return False
@@ -96,8 +96,8 @@ def find_receipt(run: RunContext) -> Receipt | None:
     return None
 
 
-def _read_status(run: RunContext) -> WorkflowEcho | None:
+def _read_status(run: RunContext) -> StatusRecord | None:
     """Return the run's status as it has last heard it."""
     if not run.has_started or (it := run.calls.status) is None:
         return None
-    return WorkflowEcho(run.workflow.id, it.workflow_offset, it.epoch, it.phase, it.folded_to, attributes=it.attributes)
+    return StatusRecord(run.workflow.id, it.workflow_offset, it.epoch, it.phase, it.folded_to, attributes=it.attributes)

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 
 from amends.common.wording import notes, questions
 from amends.integrations.agents.tools.toolbox import Toolbox
-from amends.producers.extension.model import TURNED_PHASES, decoded_contract, is_rollback_over, read_label
+from amends.producers.extension.model import ROLLBACK_PHASES, decoded_contract, is_rollback_over, read_label
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import REFUSED_LATER, ROLLED_BACK_AT
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import OBJECTION, UNDONE_BY
-from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord, ToldStep
 from amends.schemas.contract import TRANSACTION_RESIDUE, Effect, stays_after_undo
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
@@ -60,30 +60,30 @@ def read_models_id(recorded_id: str) -> str:
     return recorded_id.partition("#")[0]
 
 
-def is_untold(task: WorkflowEcho, last_told: WorkflowEcho) -> bool:
-    """Return whether a task was rolled back too late for the note that `last_told` got.
+def is_unreported(task: StatusRecord, last_reported: StatusRecord) -> bool:
+    """Return whether a task was rolled back too late for the note that `last_reported` got.
 
     A task waits for the rollback of a failed one, and is told of it. A requested rollback can come at any time.
     """
     is_requested = REVOKED in task.attributes or UNDONE_BY in task.attributes
-    since_ms = last_told.started_at_ms if is_requested else last_told.timestamp_ms
+    since_ms = last_reported.started_at_ms if is_requested else last_reported.timestamp_ms
     rolled_back_at_ms = int(task.attributes.get(ROLLED_BACK_AT, task.timestamp_ms))
-    return task.phase in TURNED_PHASES and bool(task.steps) and rolled_back_at_ms > since_ms
+    return task.phase in ROLLBACK_PHASES and bool(task.steps) and rolled_back_at_ms > since_ms
 
 
-def list_refused_later(tasks: Iterable[WorkflowEcho], last_told: WorkflowEcho) -> list[str]:
-    """Return the tools whose accepted calls have been refused since `last_told` got its note."""
-    changed = (task for task in tasks if task.timestamp_ms > last_told.started_at_ms)
+def list_refused_later(tasks: Iterable[StatusRecord], last_reported: StatusRecord) -> list[str]:
+    """Return the tools whose accepted calls have been refused since `last_reported` got its note."""
+    changed = (task for task in tasks if task.timestamp_ms > last_reported.started_at_ms)
     return [tool for task in changed for tool in task.attributes.get(REFUSED_LATER, "").split()]
 
 
-def is_clean_failure(task: WorkflowEcho) -> bool:
+def is_clean_failure(task: StatusRecord) -> bool:
     """Return whether a task has failed by itself and was undone entirely, so that its next try has nothing to learn."""
     return judge_attempt(task) is Attempt.UNDONE and task.attributes.keys().isdisjoint((UNDONE_BY, OBJECTION))
 
 
 def describe_rollback(
-    task: WorkflowEcho, calls: Mapping[str, StepEvent], toolbox: Toolbox, *, is_previous: bool
+    task: StatusRecord, calls: Mapping[str, StepEvent], toolbox: Toolbox, *, is_previous: bool
 ) -> str:
     """Say what has become of each call of a task that was rolled back. `calls` has their STARTED, by step id."""
     lines = [notes.introduce_rollback(task.attributes.get(OBJECTION), is_previous, UNDONE_BY in task.attributes)]
@@ -118,7 +118,7 @@ def is_lasting(call: StepEvent) -> bool:
     return contract is not None and stays_after_undo(contract)
 
 
-def describe_foreign_rollbacks(tasks: list[WorkflowEcho], toolbox: Toolbox) -> str:
+def describe_foreign_rollbacks(tasks: list[StatusRecord], toolbox: Toolbox) -> str:
     """Name only the tools of another agent's tasks. It may use the same thread id for other people."""
     tools = dict.fromkeys(name_tool(step.tool_name, toolbox) for task in tasks for step in reversed(task.steps))
     return notes.describe_other_agent(tools, all(task.phase is Phase.COMPENSATED for task in tasks))

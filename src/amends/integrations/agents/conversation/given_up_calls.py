@@ -13,7 +13,7 @@ from amends.integrations.agents.conversation.differences import is_lasting
 from amends.producers.extension.model import decoded_contract
 from amends.schemas.attributes.calls import ABANDONED
 from amends.schemas.attributes.chats import BUILT_ON
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.contract import stays_after_undo
 from amends.schemas.facts import StepEvent, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.abandoned_calls import steps_in
@@ -29,9 +29,9 @@ class GivenUpCalls:
     """
 
     def __init__(self) -> None:
-        self.calls: list[tuple[StepEvent, WorkflowEcho]] = []
+        self.calls: list[tuple[StepEvent, StatusRecord]] = []
 
-    def add(self, task: WorkflowEcho, calls: Iterable[StepEvent], of_parent: Sequence[StepEvent] = ()) -> None:
+    def add(self, task: StatusRecord, calls: Iterable[StepEvent], of_parent: Sequence[StepEvent] = ()) -> None:
         """Add those of a task's calls that it has given up. A sub-agent's may have been made again by its parent."""
         abandoned = steps_in(task.attributes, ABANDONED)
         others = [each for each in of_parent if each.workflow_id != task.workflow_id]
@@ -77,7 +77,7 @@ def may_rely_on(later: StepEvent, call: StepEvent) -> bool:
     return is_intercepted or may_overlap(later.touches, call.touches)
 
 
-def build_heartbeat(task: WorkflowEcho | StepEvent, step_id: str, now_ms: int) -> WorkflowEvent:
+def build_heartbeat(task: StatusRecord | StepEvent, step_id: str, now_ms: int) -> WorkflowEvent:
     """Return the event that names a step of another task as built on."""
     return WorkflowEvent(
         task.workflow_id,

@@ -39,7 +39,7 @@ from amends.schemas._record import replace
 from amends.schemas.attributes.calls import ABANDONED, MADE_BY
 from amends.schemas.attributes.chats import BEING_FINISHED
 from amends.schemas.attributes.jobs import UNCOMMITTED
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.rules.abandoned_calls import steps_in
@@ -89,29 +89,35 @@ class LostCalls:
 
     def load(
         self,
-        tasks: list[WorkflowEcho],
-        overtaking: list[WorkflowEcho],
-        untold: list[WorkflowEcho],
-        answered: WorkflowEcho | None,
-        read: Callable[[WorkflowEcho], list[StepEvent]],
+        tasks: list[StatusRecord],
+        overtaking: list[StatusRecord],
+        unreported: list[StatusRecord],
+        answered: StatusRecord | None,
+        read: Callable[[StatusRecord], list[StepEvent]],
         shown: Shown,
     ) -> None:
         """Replace what is known of the interrupted tasks."""
         found: dict[str, LostWrite] = {}
         for task in tasks:
-            writes = self._describe(task, read(task), shown, is_untold=task in untold)
+            writes = self._describe(task, read(task), shown, is_unreported=task in unreported)
             found |= {each.started.step_id: each for each in writes}
         for task in overtaking:
-            later = self._describe(task, read(task), shown, is_untold=False, is_overtaking=True)
+            later = self._describe(task, read(task), shown, is_unreported=False, is_overtaking=True)
             found |= {each.started.step_id: each for each in later}
         if answered:
-            writes = self._describe(answered, read(answered), Shown(), is_untold=False, is_overtaking=True)
+            writes = self._describe(answered, read(answered), Shown(), is_unreported=False, is_overtaking=True)
             self._mistaken = [each for each in writes if each.stays and each.started.error]
             found |= {each.started.step_id: each for each in self._mistaken}
         self._list([*sorted(found.values(), key=lambda each: each.started.timestamp_ms), *self._own])
 
     def _describe(
-        self, task: WorkflowEcho, events: list[StepEvent], shown: Shown, *, is_untold: bool, is_overtaking: bool = False
+        self,
+        task: StatusRecord,
+        events: list[StepEvent],
+        shown: Shown,
+        *,
+        is_unreported: bool,
+        is_overtaking: bool = False,
     ) -> Iterator[LostWrite]:
         abandoned = steps_in(task.attributes, ABANDONED)
         for event in events:
@@ -127,14 +133,14 @@ class LostCalls:
             write.is_shown = shown.has_step(event, task.workflow_id) and not is_misleading
             if write.is_shown and not write.is_doubted and task.workflow_id not in self._retried:
                 write.is_retried = False  # the run may retry a later message, which asks for a further one
-            write.is_news = is_untold and not write.is_shown
+            write.is_news = is_unreported and not write.is_shown
             write.is_being_undone = is_given_up and task.open_undos > 0
             if write.is_doubted:  # a conversation that shows its result does not show the rollback
                 counts = True
             elif write.is_shown:
                 counts = write.has_succeeded and (is_overtaking or write.is_retried)
             else:
-                counts = (write.has_succeeded or is_untold) and not event.optional
+                counts = (write.has_succeeded or is_unreported) and not event.optional
             write.reader = self._id if counts else ""
             yield write
 
@@ -166,11 +172,11 @@ class LostCalls:
         lines = "\n".join(f"- {each}" for each in _describe_calls(self.news, toolbox))
         return [*parts, lines and questions.INTERRUPTED_AFTER.format(lines)]
 
-    def describe_call(self, id: str, task: WorkflowEcho, events: list[StepEvent], toolbox: Toolbox) -> list[str]:
+    def describe_call(self, id: str, task: StatusRecord, events: list[StepEvent], toolbox: Toolbox) -> list[str]:
         """Return what the tool call `id` has done in a task. `events` may be in effect."""
         call = Shown(frozenset([id]))
         steps = {it.step_id: it for it in task.steps if call.has_call(it.call_id)}
-        writes = self._describe(task, events, call, is_untold=False)
+        writes = self._describe(task, events, call, is_unreported=False)
         made = [each for each in writes if call.has_step(each.started, task.workflow_id) and not each.started.optional]
         for each in made:
             steps.pop(each.started.step_id, None)
@@ -190,7 +196,7 @@ def _is_on_same_record(lost: StepEvent, later: StepEvent) -> bool:
     return not {*lost.touches, *newly_made(lost.makes, lost.uses)}.isdisjoint((*later.touches, *later.uses))
 
 
-def _list_given_up(task: WorkflowEcho) -> set[str]:
+def _list_given_up(task: StatusRecord) -> set[str]:
     """Return the steps that are undone, unlike those that a compensator is finishing."""
     return set(steps_in(task.attributes, ABANDONED)).difference(steps_in(task.attributes, BEING_FINISHED))
 

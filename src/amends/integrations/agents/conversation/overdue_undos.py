@@ -13,7 +13,7 @@ from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
 from amends.producers.extension.model import decoded_contract, list_words
 from amends.schemas.attributes.calls import ABANDONED, LABEL
 from amends.schemas.attributes.chats import ROLLED_BACK_AT
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Contract, Effect, find_reads
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import decode_payload, decoded_form
@@ -27,7 +27,7 @@ MayPass = Callable[[StepEvent], bool]
 """Says whether the next side effect is independent of a call whose undo is overdue."""
 
 
-def list_overdue(task: WorkflowEcho, calls: list[StepEvent], before_ms: int) -> list[StepEvent]:
+def list_overdue(task: StatusRecord, calls: list[StepEvent], before_ms: int) -> list[StepEvent]:
     """Return the calls that a task has yet to undo or resolve, if it has been at that since `before_ms`."""
     if ROLLED_BACK_AT in task.attributes:
         return calls if int(task.attributes[ROLLED_BACK_AT]) <= before_ms else []

@@ -23,7 +23,7 @@ from amends.integrations.agents.errors import EarlierTaskOpen
 from amends.integrations.agents.writes.listed_writes import OpenWrite, Progress
 from amends.integrations.agents.writes.task_writes import TaskWrites
 from amends.producers.extension.model import Call, Ledger, decoded_contract
-from amends.schemas.commands import WorkflowEcho
+from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import COMPARE, HANDLER, Contract
 from amends.schemas.payload.codec import decode_payload, encode_payload
 from amends.schemas.payload.placeholders import is_marked_secret
@@ -49,7 +49,7 @@ class PausedCalls:
         self._reported: set[tuple[str, str]] = set()  # each is a task and a tool of the new task
         self._reported_unchecked: set[tuple[str, str]] = set()
 
-    def read(self, ledger: Ledger, task: WorkflowEcho, progress: Progress, *, overlaps: bool) -> None:
+    def read(self, ledger: Ledger, task: StatusRecord, progress: Progress, *, overlaps: bool) -> None:
         """Read the calls of a task and of its child workflows that have not been rolled back. Blocks."""
         writes = [
             OpenWrite(contract, event, task_id=task.workflow_id, reader=self._id, progress=progress, overlaps=overlaps)

@@ -7,7 +7,7 @@ from amends.integrations.agents.conversation.notes import read_note
 from amends.integrations.agents.errors import ErrorWording
 from amends.producers.extension.model import (
     NEWEST,
-    TURNED_PHASES,
+    ROLLBACK_PHASES,
     History,
     HistoryGone,
     Ledger,
@@ -17,7 +17,7 @@ from amends.producers.extension.model import (
 from amends.schemas._record import replace
 from amends.schemas.attributes.calls import ABANDONED, MADE_BY
 from amends.schemas.attributes.jobs import UNCOMMITTED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.contract import Effect
 from amends.schemas.facts import (
     ACCEPTED,
@@ -66,7 +66,7 @@ def is_of_same_call(one: StepEvent, other: StepEvent) -> bool:
     return one.workflow_id == other.workflow_id and id != "" and id == read_models_id(other.call_id)
 
 
-def read_calls(ledger: Ledger, task: WorkflowEcho, *, all_children: bool = False) -> list[StepEvent]:
+def read_calls(ledger: Ledger, task: StatusRecord, *, all_children: bool = False) -> list[StepEvent]:
     """Return the STARTED event of each call that may be in effect in a task or in its child workflows. Blocks.
 
     If the call has given a result, or was found to have taken effect, the event has the status SUCCEEDED and that
@@ -109,7 +109,7 @@ def read_calls(ledger: Ledger, task: WorkflowEcho, *, all_children: bool = False
             elif isinstance(event, WorkflowEvent) and (id := event.child_workflow_id) and id not in seen:
                 seen.add(id)
                 child = ledger.last_status(id)
-                if child is not None and (all_children or child.phase not in TURNED_PHASES):
+                if child is not None and (all_children or child.phase not in ROLLBACK_PHASES):
                     statuses.append(child)
             elif isinstance(event, WorkflowEvent) and event.status is WorkflowStatus.SUCCEEDED:
                 given_up.update(steps_in(event.attributes, ABANDONED))
@@ -128,7 +128,7 @@ def read_calls(ledger: Ledger, task: WorkflowEcho, *, all_children: bool = False
     return [step for step in calls if step.step_id not in undone or (is_lasting(step) and not all_children)]
 
 
-def _read_history(ledger: Ledger, status: WorkflowEcho) -> History:
+def _read_history(ledger: Ledger, status: StatusRecord) -> History:
     """Read a run's events. After its success, only a commit or a Retry's re-send can add news of its calls."""
     first = status.workflow_offset
     has_succeeded = status.phase is Phase.SUCCEEDED

@@ -11,12 +11,12 @@ from collections.abc import Callable
 from enum import Enum, auto
 
 from amends.integrations.agents.conversation.notes import Note, read_note
-from amends.producers.extension.model import TURNED_PHASES, History, is_rollback_over
+from amends.producers.extension.model import ROLLBACK_PHASES, History, is_rollback_over
 from amends.schemas.attributes.calls import UNDO_ABANDONED
 from amends.schemas.attributes.chats import KEEPS_FINISHED
 from amends.schemas.attributes.children import QUEUED_BY
 from amends.schemas.attributes.workflows import ON_EXISTING, PAUSED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.contract import Effect
 from amends.schemas.facts import Party, StepEvent, StepStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.policy import DEFAULT, FailedBy, Policy, UnreadablePolicy, decode_policy
@@ -53,11 +53,11 @@ KEPT = (TaskState.INTERRUPTED, TaskState.RESOLVING)
 ROLLED_BACK = (TaskState.ROLLING_BACK, TaskState.UNDONE, TaskState.BARRED)
 
 
-def judge_task(status: WorkflowEcho | None, read_events: Callable[[], TaskEvents]) -> TaskState:
+def judge_task(status: StatusRecord | None, read_events: Callable[[], TaskEvents]) -> TaskState:
     """Return a task's state. Only that of an open task depends on its events."""
     if status is None:
         return TaskState.UNKNOWN
-    if status.phase in TURNED_PHASES:
+    if status.phase in ROLLBACK_PHASES:
         if not is_rollback_over(status):
             return TaskState.ROLLING_BACK
         return TaskState.UNDONE if judge_attempt(status) is Attempt.UNDONE else TaskState.BARRED

@@ -8,13 +8,13 @@ from dataclasses import dataclass
 from amends.integrations.agents.conversation.differences import (
     Shown,
     is_clean_failure,
-    is_untold,
+    is_unreported,
     list_refused_later,
 )
-from amends.producers.extension.model import TURNED_PHASES, order_of
+from amends.producers.extension.model import ROLLBACK_PHASES, order_of
 from amends.schemas.attributes.chats import BOOKMARK, INTERRUPTION, NO_EFFECTS
 from amends.schemas.attributes.workflows import PAUSED
-from amends.schemas.commands import Phase, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.rules.interrupted_turns import HELD_MS, SETTLED, TOLD, is_answered, is_interrupted, is_uncontinued
 
 
@@ -32,7 +32,7 @@ class ThreadView:
 
     own_id: str
     agent_id: str
-    statuses: Mapping[str, WorkflowEcho | None]
+    statuses: Mapping[str, StatusRecord | None]
     previous_id: str | None
     ended_pauses: Collection[str]
     continues: Collection[str]
@@ -40,47 +40,47 @@ class ThreadView:
     shown: Shown | None
 
     @property
-    def tasks(self) -> list[WorkflowEcho]:
+    def tasks(self) -> list[StatusRecord]:
         return [each for each in self.statuses.values() if each is not None]
 
-    def is_of_conversation(self, task: WorkflowEcho | None) -> bool:
+    def is_of_conversation(self, task: StatusRecord | None) -> bool:
         """Return whether a task belongs to this conversation. Another agent may use the same thread id."""
         if task is None:
             return False
         is_named = task.workflow_id == self.previous_id or task.workflow_id in self.ended_pauses
         return is_named or task.agent_id == self.agent_id
 
-    def has_answer_since(self, task: WorkflowEcho) -> bool:
+    def has_answer_since(self, task: StatusRecord) -> bool:
         """Return whether a turn that began after a task has given its answer."""
         answers = (each for each in self.tasks if is_answered(each) and self.is_of_conversation(each))
         return any(each.started_at_ms > task.started_at_ms for each in answers)
 
-    def list_interrupted(self, is_answer: Callable[[WorkflowEcho], bool] = is_answered) -> list[WorkflowEcho]:
+    def list_interrupted(self, is_answer: Callable[[StatusRecord], bool] = is_answered) -> list[StatusRecord]:
         """Return the turns that were interrupted since the conversation's last answer, or that this run continues."""
         own = list(filter(self.is_of_conversation, self.tasks))
         answered_ms = max((each.started_at_ms for each in own if is_answer(each)), default=0)
         turns = (each for each in own if is_interrupted(each) and NO_EFFECTS not in each.attributes)
         return [it for it in turns if it.started_at_ms >= answered_ms or it.workflow_id in self.continues]
 
-    def list_lost(self) -> list[WorkflowEcho]:
+    def list_lost(self) -> list[StatusRecord]:
         """Return the interrupted turns whose calls the conversation lacks. An answer to "Hello?" does not add them."""
         unmet = self.list_interrupted(lambda each: is_answered(each) and NO_EFFECTS not in each.attributes)
-        untold = self.list_interrupted()
-        return [each for each in unmet if each in untold or each.attributes[INTERRUPTION] == TOLD]
+        unreported = self.list_interrupted()
+        return [each for each in unmet if each in unreported or each.attributes[INTERRUPTION] == TOLD]
 
-    def list_half_done(self) -> list[WorkflowEcho]:
+    def list_half_done(self) -> list[StatusRecord]:
         """Return the older turns that later answers have left open, because one of their calls lacks its commit."""
         lost = self.list_lost()
         return [each for each in self.list_interrupted(lambda _: False) if is_uncontinued(each) and each not in lost]
 
-    def list_overtaking(self, first_try: WorkflowEcho) -> list[WorkflowEcho]:
+    def list_overtaking(self, first_try: StatusRecord) -> list[StatusRecord]:
         """Return the turns of other messages that have begun after a message's first try, and whose calls stay."""
         ended = (it for it in self.tasks if is_answered(it) or is_interrupted(it))
         turns = (it for it in ended if self.is_of_conversation(it) and not it.parent_workflow_id)
         later = (it for it in turns if order_of(it) > order_of(first_try) and it.workflow_id != self.own_id)
         return [it for it in later if NO_EFFECTS not in it.attributes and it.workflow_id not in self.continues]
 
-    def list_unmarked(self, mark: str, now_ms: int) -> list[WorkflowEcho]:
+    def list_unmarked(self, mark: str, now_ms: int) -> list[StatusRecord]:
         """Return the interrupted turns whose `INTERRUPTION` an answer changes to `mark`."""
         turns = (each for each in self.tasks if is_interrupted(each) and self.is_of_conversation(each))
         held = (each for each in turns if now_ms < each.timestamp_ms + HELD_MS)
@@ -90,10 +90,10 @@ class ThreadView:
         """Return the undone tasks of which the model must hear, after those whose rollbacks the run has awaited."""
         ids = list(awaited)
         if (latest := self._find_latest_end()) is not None:
-            if latest.phase in TURNED_PHASES:  # a framework that has saved nothing of a failed task does not name it
+            if latest.phase in ROLLBACK_PHASES:  # a framework that has saved nothing of a failed task does not name it
                 ids.append(latest.workflow_id)
-            last_told = self._find_last_told(latest)
-            ids += [each.workflow_id for each in self.tasks if is_untold(each, last_told)]
+            last_reported = self._find_last_reported(latest)
+            ids += [each.workflow_id for each in self.tasks if is_unreported(each, last_reported)]
         if self.is_retry:  # an earlier try may not have got its note, or the conversation has gone back to before it
             answered_ms = max((each.started_at_ms for each in self.tasks if is_answered(each)), default=0)
             ids += [each.workflow_id for each in self.tasks if each.steps and each.started_at_ms > answered_ms]
@@ -103,7 +103,7 @@ class ThreadView:
         """Return the tools whose calls a service has refused since their task gave its answer."""
         if (latest := self._find_latest_end()) is None:
             return []
-        return list_refused_later(filter(self.is_of_conversation, self.tasks), self._find_last_told(latest))
+        return list_refused_later(filter(self.is_of_conversation, self.tasks), self._find_last_reported(latest))
 
     def is_replaced(self, id: str) -> bool:
         """Return whether a retry need not hear of a task whose work neither the world nor the conversation has."""
@@ -125,20 +125,20 @@ class ThreadView:
         last = self.find_last_answered()
         return "" if last is None else last.attributes.get(BOOKMARK, "")
 
-    def find_last_answered(self) -> WorkflowEcho | None:
+    def find_last_answered(self) -> StatusRecord | None:
         """Return the conversation's last successful task."""
         return _find_newest(each for each in self.tasks if is_answered(each) and self.is_of_conversation(each))
 
-    def _find_latest_end(self) -> WorkflowEcho | None:
+    def _find_latest_end(self) -> StatusRecord | None:
         """A task that has failed without a call says nothing, and a sub-agent gets no note."""
         tasks = (each for each in self.tasks if not each.parent_workflow_id)
-        return _find_newest(it for it in tasks if (it.steps and it.phase in TURNED_PHASES) or is_answered(it))
+        return _find_newest(it for it in tasks if (it.steps and it.phase in ROLLBACK_PHASES) or is_answered(it))
 
-    def _find_last_told(self, latest: WorkflowEcho) -> WorkflowEcho:
+    def _find_last_reported(self, latest: StatusRecord) -> StatusRecord:
         """Return the last task whose note the conversation has."""
         previous = self.statuses.get(self.previous_id or "")
         return latest if self.shown is None or previous is None else previous
 
 
-def _find_newest(tasks: Iterable[WorkflowEcho]) -> WorkflowEcho | None:
+def _find_newest(tasks: Iterable[StatusRecord]) -> StatusRecord | None:
     return max(tasks, key=lambda each: each.started_at_ms, default=None)

@@ -48,7 +48,7 @@ from amends.integrations.agents.errors import REPEATED_ID, EarlierTaskOpen, Roll
 from amends.integrations.agents.state.context import RunContext
 from amends.integrations.agents.state.states import State
 from amends.producers import Story, Succeeded, Unconfirmed
-from amends.producers.extension.model import TURNED_PHASES, success_not_written
+from amends.producers.extension.model import ROLLBACK_PHASES, success_not_written
 from amends.schemas.rules.interrupted_turns import UNCONTINUED
 from amends.tools.errors import AlreadyRunning, AmendsError, WorkflowTurned
 
@@ -91,7 +91,7 @@ async def _finish(run: RunContext, mode: Mode, error: BaseException | None) -> N
         is_duplicate = _is_mere_duplicate(run, cause)
         if run.keeps_finished and is_judged(run) and not (is_duplicate or isinstance(cause, str | None)):
             run.is_interrupted = not has_objection(run, cause)
-        run.is_interrupted &= workflow.status() not in TURNED_PHASES
+        run.is_interrupted &= workflow.status() not in ROLLBACK_PHASES
         is_cut_off = run.is_interrupted and _was_stopped_inside_call(run, cause)
         if is_cut_off:
             prepare_resume(run, is_stopped=True, is_pausing=False)
@@ -109,17 +109,17 @@ async def _finish(run: RunContext, mode: Mode, error: BaseException | None) -> N
         is_success = is_duplicate or (run.is_interrupted and isinstance(cause, Exception))
         failure = cause if isinstance(cause, BaseException) and not is_success else None
         await mode.exit(workflow, CancelledError() if is_cut_off else failure)
-        if run.state is State.KEPT_OPEN and workflow.status() in TURNED_PHASES:
+        if run.state is State.KEPT_OPEN and workflow.status() in ROLLBACK_PHASES:
             run.move(State.ENDED)
             report = await mode.blocking(run.look_up_report)
             run.report = report or Story("The rollback has not finished.", complete=False)
             cause = cause or "it was rolled back while the agent was running"
         elif isinstance(workflow.outcome, Unconfirmed) and run.calls.handle is not None:
             cause = cause or run.calls.handle.find_takeover()
-    except WorkflowTurned as turned:
+    except WorkflowTurned as rolling_back:
         if run.is_paused:
             run.move(State.ENDED)
-        run.report = await mode.blocking(run.look_up_report) or build_bare_report(turned)
+        run.report = await mode.blocking(run.look_up_report) or build_bare_report(rolling_back)
         cause = "its success was not accepted"
     except AlreadyRunning as taken:
         cause = taken

@@ -14,7 +14,7 @@ from amends.integrations.agents.conversation.turns import ask_rule, may_keep_aft
 from amends.integrations.agents.end.pauses import explain_pause_limit, save_for_resume
 from amends.integrations.agents.end.summary import build_ending
 from amends.integrations.agents.state.context import RunContext
-from amends.producers.extension.model import TURNED_PHASES, StatusView
+from amends.producers.extension.model import ROLLBACK_PHASES, StatusView
 from amends.schemas.attributes.chats import INTERRUPTION
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Effect
@@ -189,7 +189,7 @@ def _drop_unmade_calls(run: RunContext, held: HeldCalls) -> None:
 
 def _is_kept_by_lease(status: StatusView | None) -> bool:
     """Return whether the run was silent for so long that the processor has ended its turn as interrupted."""
-    if status is None or status.superseded or status.phase in TURNED_PHASES:
+    if status is None or status.superseded or status.phase in ROLLBACK_PHASES:
         return False
     return INTERRUPTION in status.attributes
 

@@ -19,7 +19,7 @@ from amends.integrations._modes import Mode
 from amends.integrations.agents.errors import ErrorText, ErrorWording, ToolError
 from amends.integrations.agents.repeats.journal import Journal
 from amends.producers.extension import WorkflowHandle, clock
-from amends.producers.extension.model import TURNED_PHASES, Call, qualified_name
+from amends.producers.extension.model import ROLLBACK_PHASES, Call, qualified_name
 from amends.schemas._record import replace
 from amends.schemas.attributes.undos import PROVISIONAL, UNCHANGED
 from amends.schemas.contract import COMPARE, Effect
@@ -123,7 +123,7 @@ class ReturnedErrors:
 
     def _record_refusal(self, found: _Unsettled) -> None:
         status = self._handle.status
-        if status is None or status.phase in TURNED_PHASES:  # an undo may have put the before-image back
+        if status is None or status.phase in ROLLBACK_PHASES:  # an undo may have put the before-image back
             return
         attributes = {UNCHANGED: PROVISIONAL}
         failed = replace(found.outcome, status=StepStatus.FAILED, written=found.expected, attributes=attributes)

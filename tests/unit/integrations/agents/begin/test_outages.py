@@ -63,7 +63,7 @@ def test_a_turn_that_only_reads_is_answered_and_leaves_no_record(ledger, is_chat
     ledger.down()
     run = turn(LOOK, chat=is_chat, thread=thread).run
     ledger.up()
-    assert (run.notice, run.outcome.in_ledger, ledger.all_facts()) == ("", False, [])
+    assert (run.notice, run.outcome.in_ledger, ledger.all_events()) == ("", False, [])
 
 
 def test_an_outage_in_the_middle_of_such_a_turn_changes_nothing_for_its_user(ledger):
@@ -208,7 +208,7 @@ def test_a_turn_that_is_cancelled_during_its_late_start_does_not_lock_the_chat(l
     ledger.down()
     asyncio.run(cancel_it())
     may_go_on.set()
-    eventually(lambda: any(each.status is WorkflowStatus.FAILED for each in ledger.all_facts()))
+    eventually(lambda: any(each.status is WorkflowStatus.FAILED for each in ledger.all_events()))
     assert (turn(BOOK).run.outcome, booked) == (Succeeded(), ["room"])
 
 

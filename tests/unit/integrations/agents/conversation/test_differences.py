@@ -7,11 +7,15 @@ import pytest
 
 from amends.integrations import answering
 from amends.integrations.agents import ToolCall
-from amends.integrations.agents.conversation.differences import describe_foreign_rollbacks, describe_standing, is_untold
+from amends.integrations.agents.conversation.differences import (
+    describe_foreign_rollbacks,
+    describe_standing,
+    is_unreported,
+)
 from amends.integrations.tool_loop import protect
 from amends.producers import Succeeded
 from amends.schemas._record import replace
-from amends.schemas.commands import Phase, ToldStep, WorkflowEcho
+from amends.schemas.commands import Phase, StatusRecord, ToldStep
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.testing import Sandbox
 from amends.tools import contract
@@ -165,7 +169,7 @@ def test_a_note_has_only_the_arguments_that_a_model_gives():
 
 def test_another_agents_rollback_names_no_transaction():
     step = ToldStep("s", "postgres.transaction", "c", "undone", is_open=False)
-    task = WorkflowEcho("w", 0, 0, Phase.COMPENSATED, 0, steps=(step,))
+    task = StatusRecord("w", 0, 0, Phase.COMPENSATED, 0, steps=(step,))
     toolbox = protect({"book": lambda: None}, unclassified="allow").protection._toolbox
     assert "It had called a change in the database." in describe_foreign_rollbacks([task], toolbox)
 
@@ -176,7 +180,7 @@ def test_a_rollback_that_waits_for_an_operator_is_told_once_however_often_it_is_
     chat.sandbox.advance("1d")
     assert chat.turn("b", "a").note
     looked_up = replace(chat.sandbox.status("chat/a"), timestamp_ms=chat.sandbox.now_ms + 1_000)
-    assert (looked_up.phase, is_untold(looked_up, chat.sandbox.status("chat/b"))) == (Phase.TURNED, False)
+    assert (looked_up.phase, is_unreported(looked_up, chat.sandbox.status("chat/b"))) == (Phase.TURNED, False)
 
 
 def test_a_resume_from_an_old_checkpoint_hears_of_the_calls_that_it_has_lost(chat):

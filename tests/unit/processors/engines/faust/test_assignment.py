@@ -41,10 +41,10 @@ def going_on() -> bool:
 class Member:
     """A member of the group whose clock, changelog and reading of state the test holds."""
 
-    def __init__(self, refold: Sequence[int] = ()) -> None:
+    def __init__(self, rebuild: Sequence[int] = ()) -> None:
         self.now_s = 100.0
         self.changelog = Changelog()
-        self.refolded: list[frozenset[int]] = []
+        self.finish_replay: list[frozenset[int]] = []
         self.while_reading: Callable[[], object] = lambda: None
         self.faults: list[ReadTimedOut] = []
         self.swept: list[tuple[int, StateVersion]] = []
@@ -61,14 +61,14 @@ class Member:
             self.sweeps,
             GapSeeker(TOPICS.ledger, self.asking.ledger_begins, lambda: cast(Any, None)),
             self.wakefulness,
-            refold=set(refold),
+            rebuild=set(rebuild),
             checkpoint_ms=10,
             write=self.changelog.write,
             faults=no_faults,
         )
 
-    async def read(self, partitions: frozenset[int], refold: frozenset[int]) -> Sequence[FaustRecoveredPartition]:
-        self.refolded.append(refold)
+    async def read(self, partitions: frozenset[int], rebuild: frozenset[int]) -> Sequence[FaustRecoveredPartition]:
+        self.finish_replay.append(rebuild)
         self.while_reading()
         await asyncio.sleep(0)
         if self.faults:
@@ -93,10 +93,10 @@ class Member:
     async def take(self) -> None:
         await self.holding.take(frozenset({0}), going_on)
 
-    def fold(self) -> None:
-        """Fold a fact whose checkpoint waits for no emission."""
-        (keeper,) = self.holding
-        keeper.owned.take(StoredRecord(TOPICS.ledger, 0, 0, 1_000, b"a", b"fact"))
+    def process(self) -> None:
+        """Apply an event whose checkpoint waits for no output record."""
+        (writer,) = self.holding
+        writer.owned.take(StoredRecord(TOPICS.ledger, 0, 0, 1_000, b"a", b"fact"))
 
     def written(self) -> list[bytes]:
         return [key for key, _ in self.changelog.written]
@@ -125,7 +125,7 @@ async def test_a_member_that_was_suspended_during_recovery_waits_before_it_appli
     assert list(member.holding.taking) == [0]
     member.now_s += SILENT_MS / 1_000
     await taking
-    assert [keeper.partition for keeper in member.holding] == [0]
+    assert [writer.partition for writer in member.holding] == [0]
 
 
 async def test_a_member_that_was_suspended_and_replaced_during_recovery_holds_nothing(member: Member) -> None:
@@ -154,17 +154,17 @@ async def test_a_recovery_that_a_broker_outage_interrupted_is_retried(
     monkeypatch.setattr("amends.processors.engines.faust.assignment.TAKE_AGAIN_S", 0.0)
     member.faults.append(ReadTimedOut("the broker is away"))
     await member.take()
-    assert len(member.refolded) == 2
-    assert [keeper.partition for keeper in member.holding] == [0]
+    assert len(member.finish_replay) == 2
+    assert [writer.partition for writer in member.holding] == [0]
 
 
 async def test_a_partition_is_rebuilt_again_until_one_of_its_checkpoints_is_committed() -> None:
-    member = Member(refold=[0, 1])
+    member = Member(rebuild=[0, 1])
     try:
         await member.take()
         await member.holding.give_up(keep=False)
         await member.take()
-        member.fold()
+        member.process()
         giving_up = asyncio.create_task(member.holding.give_up(keep=True))
         while not giving_up.done():
             await turns()
@@ -173,16 +173,16 @@ async def test_a_partition_is_rebuilt_again_until_one_of_its_checkpoints_is_comm
         await member.take()
     finally:
         member.close()
-    assert member.refolded == [{0, 1}, {0, 1}, {1}]
+    assert member.finish_replay == [{0, 1}, {0, 1}, {1}]
     assert member.holding.kept == 1
 
 
 async def test_an_owner_that_loses_its_partition_during_a_checkpoint_writes_no_commit_marker(member: Member) -> None:
     await member.take()
-    member.fold()
-    (keeper,) = member.holding
-    keeper.advance(0)
-    keeper.advance(1_000)
+    member.process()
+    (writer,) = member.holding
+    writer.advance(0)
+    writer.advance(1_000)
     await turns()
     assert member.written() == [b"a"]
     await member.holding.give_up(keep=False)
@@ -196,7 +196,7 @@ async def test_a_last_checkpoint_that_takes_too_long_is_aborted_and_never_commit
 ) -> None:
     monkeypatch.setattr("amends.processors.engines.faust.assignment.LAST_CHECKPOINT_S", 0.05)
     await member.take()
-    member.fold()
+    member.process()
     with pytest.raises(TimeoutError):
         await member.holding.give_up(keep=True)
     assert list(member.holding) == []
@@ -210,10 +210,10 @@ async def test_a_suspended_member_skips_the_last_checkpoint_and_counts_the_pendi
     member: Member,
 ) -> None:
     await member.take()
-    member.fold()
-    (keeper,) = member.holding
-    keeper.advance(0)
-    keeper.advance(1_000)
+    member.process()
+    (writer,) = member.holding
+    writer.advance(0)
+    writer.advance(1_000)
     await turns()
     member.now_s += SLEPT_MS / 1_000 + 1
     await member.holding.give_up(keep=True)
@@ -240,17 +240,17 @@ async def test_the_state_of_a_released_partition_is_freed_before_the_next_is_rea
 
 async def test_a_released_partition_gets_no_repair_pass(member: Member) -> None:
     await member.take()
-    (keeper,) = member.holding
+    (writer,) = member.holding
     await member.holding.give_up(keep=False)
-    await member.sweeps.sweep(keeper, 0)
+    await member.sweeps.sweep(writer, 0)
     assert member.swept == []
 
 
 async def test_a_repair_pass_is_aborted_when_its_partition_is_released(member: Member) -> None:
     await member.take()
-    (keeper,) = member.holding
+    (writer,) = member.holding
     member.sweeps_take_long = True
-    sweeping = asyncio.create_task(member.sweeps.sweep(keeper, 0))
+    sweeping = asyncio.create_task(member.sweeps.sweep(writer, 0))
     await turns()
     await member.holding.give_up(keep=False)
     await asyncio.wait_for(sweeping, 60)
@@ -261,21 +261,21 @@ async def test_a_repair_pass_resumes_where_the_last_ended_and_repeats_soon_after
     member: Member,
 ) -> None:
     await member.take()
-    (keeper,) = member.holding
+    (writer,) = member.holding
     late = (b"old", b"counts", VersionStamp(StateVersion(0, -1), 5))
     member.faults.append(ReadTimedOut("the broker is away"))
-    await member.sweeps.sweep(keeper, 0)
+    await member.sweeps.sweep(writer, 0)
     assert member.sweeps.due(999) == []
-    assert member.sweeps.due(1_000) == [keeper]
+    assert member.sweeps.due(1_000) == [writer]
     member.late = [late]
-    await member.sweeps.sweep(keeper, 1_000)
-    assert member.sweeps.due(2_000) == [keeper]
+    await member.sweeps.sweep(writer, 1_000)
+    assert member.sweeps.due(2_000) == [writer]
     member.late = []
-    await member.sweeps.sweep(keeper, 2_000)
+    await member.sweeps.sweep(writer, 2_000)
     assert member.sweeps.due(11_999) == []
-    assert member.sweeps.due(12_000) == [keeper]
+    assert member.sweeps.due(12_000) == [writer]
     assert [since for since, _ in member.swept] == [0, 0, 5]
-    keeper.advance(0)
+    writer.advance(0)
     await turns()
     assert member.changelog.written == [(late[0], late[2])]
 

@@ -28,7 +28,7 @@ TOPICS = Topics()
 
 
 class Held:
-    """A keeper of a partition with two facts folded and confirmed, and what Faust was told is done."""
+    """A checkpoint writer of a partition with two events applied and confirmed, and what Faust was told is done."""
 
     def __init__(self, contested: dict[bytes, bytes | None] | None = None) -> None:
         self.changelog = Changelog()
@@ -36,7 +36,7 @@ class Held:
         self.owned = OwnedPartition(0, Tally(0, TOPICS), 0)
         for offset, key in enumerate((b"a", b"b")):
             self.owned.take(StoredRecord(TOPICS.ledger, 0, offset, 1_000, key, b"fact"))
-        for number, _ in self.owned.emissions(0, timers=False):
+        for number, _ in self.owned.take_outputs(0, timers=False):
             self.owned.confirm(number)
         self.writer = FaustCheckpointWriter(
             FaustRecoveredPartition(self.owned, 3, 0, [], contested=contested or {}),
@@ -50,7 +50,7 @@ class Held:
     async def _awake(self) -> None:
         return
 
-    async def facts_done(self) -> None:
+    async def events_done(self) -> None:
         async def acknowledge(event: EventT[Any]) -> None:
             self.done.append(cast(Any, event).offset)
 
@@ -60,7 +60,7 @@ class Held:
 
 async def test_the_commit_marker_waits_for_every_change_and_events_are_acknowledged_after_it() -> None:
     held = Held()
-    await held.facts_done()
+    await held.events_done()
     last = asyncio.create_task(held.writer.last())
     await turns()
     mark = VersionStamp(StateVersion(3, 1), 7)
@@ -77,7 +77,7 @@ async def test_the_commit_marker_waits_for_every_change_and_events_are_acknowled
 
 async def test_an_unacknowledged_change_is_never_committed() -> None:
     held = Held()
-    await held.facts_done()
+    await held.events_done()
     last = asyncio.create_task(held.writer.last())
     await turns()
     held.changelog.answer(RuntimeError("MessageSizeTooLarge"))
@@ -130,7 +130,7 @@ async def test_a_last_checkpoint_of_a_partition_that_was_revoked_meanwhile_is_ne
 
 async def kept(held: Held) -> None:
     """Confirm what was emitted, and answer until a checkpoint is kept."""
-    for number, _ in held.owned.emissions(0, timers=False):
+    for number, _ in held.owned.take_outputs(0, timers=False):
         held.owned.confirm(number)
     last = asyncio.create_task(held.writer.last())
     while not last.done():
@@ -143,9 +143,9 @@ async def test_no_two_checkpoints_of_an_owner_have_the_same_version() -> None:
     held = Held()
     held.owned.take(StoredRecord(TOPICS.ledger, 0, 2, 1_000, b"c", b"again 0"))
     await kept(held)
-    stretch = held.owned.state_machine.refolding()
+    stretch = held.owned.state_machine.next_replay()
     assert stretch is not None
-    held.owned.refolded(stretch)
+    held.owned.finish_replay(stretch)
     await kept(held)
     seals = [mark.version for key, mark in held.changelog.written if key == COMMIT_MARKER_KEY]
     assert seals == [StateVersion(3, 2), StateVersion(3, 2, 1)]
@@ -169,7 +169,7 @@ async def test_an_event_that_is_already_in_the_state_is_acknowledged_at_once() -
     await turns()
     held.changelog.answer()
     await last
-    await held.facts_done()
+    await held.events_done()
     assert held.done == [0, 1]
 
 

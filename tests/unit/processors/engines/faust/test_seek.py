@@ -28,7 +28,7 @@ from amends.schemas.topics import Topics
 
 TOPICS = Topics()
 LEDGER_TP = TP(TOPICS.ledger, 0)
-FACTS = 30
+EVENTS = 30
 BATCH = 10
 DEADLINE_S = 20.0
 
@@ -59,9 +59,9 @@ class LedgerConsumer(Consumer):
         await asyncio.sleep(0)
         if LEDGER_TP not in (active_partitions or ()):
             return {}
-        batch = [offset for offset in range(self.at, min(self.at + BATCH, FACTS)) if offset not in self.loses]
+        batch = [offset for offset in range(self.at, min(self.at + BATCH, EVENTS)) if offset not in self.loses]
         self.loses -= set(range(self.at, self.at + BATCH))
-        self.at = min(self.at + BATCH, FACTS)
+        self.at = min(self.at + BATCH, EVENTS)
         return {LEDGER_TP: batch}
 
     def _to_message(self, tp: TP, record: int) -> ConsumerMessage:
@@ -84,7 +84,7 @@ class LedgerConsumer(Consumer):
         return {LEDGER_TP}
 
     def highwater(self, tp: TP) -> int:
-        return FACTS
+        return EVENTS
 
     @contextlib.asynccontextmanager
     async def reading(self) -> AsyncIterator[None]:
@@ -136,13 +136,13 @@ class Ledger:
         return self.begins
 
     async def take(self, offset: int) -> None:
-        """What the agent's body does with a fact."""
+        """What the agent's body does with an event."""
         if await self.rewinds.comes_in_order(self.writer, offset):
             self.owned.take(StoredRecord(TOPICS.ledger, 0, offset, 1_000, b"key", b"fact %d" % offset))
 
-    async def fold(self) -> None:
-        """Fold what Faust hands over, to the ledger's end."""
-        while self.owned.next_offset < FACTS:
+    async def process(self) -> None:
+        """Apply what Faust hands over, to the ledger's end."""
+        while self.owned.next_offset < EVENTS:
             message = await asyncio.wait_for(self.consumer.inbox.get(), DEADLINE_S)
             await self.take(message.offset)
 
@@ -158,8 +158,8 @@ async def test_events_that_faust_loses_in_a_batch_are_reread_before_later_ones(a
     ledger = Ledger(again_s=DEADLINE_S)
     ledger.consumer = consumer_of(app, loses={3, 4, 13})
     async with ledger.consumer.reading():
-        await ledger.fold()
-    assert ledger.owned.state_machine.folded_to == FACTS - 1
+        await ledger.process()
+    assert ledger.owned.state_machine.applied_to == EVENTS - 1
     assert ledger.consumer.seeks == [3, 13], "nothing of the batch at hand came between and made one vain"
 
 
@@ -169,10 +169,10 @@ async def test_an_event_that_is_still_missing_is_sought_again(app: ProcessorApp)
     async with asyncio.timeout(DEADLINE_S), ledger.consumer.reading():
         while len(ledger.consumer.seeks) < 2:
             await ledger.take((await ledger.consumer.inbox.get()).offset)
-            if ledger.consumer.at == FACTS and ledger.consumer.inbox.empty():
-                ledger.consumer.at -= BATCH  # facts go on coming
+            if ledger.consumer.at == EVENTS and ledger.consumer.inbox.empty():
+                ledger.consumer.at -= BATCH  # events go on coming
                 ledger.consumer._read_offset[LEDGER_TP] = ledger.consumer.at
-        await ledger.fold()
+        await ledger.process()
     assert set(ledger.consumer.seeks) == {3}
 
 
@@ -180,12 +180,12 @@ async def test_a_partition_is_read_from_its_first_event_if_the_groups_offset_is_
     ledger = Ledger()
     ledger.rewinds.hold(ledger.writer, is_passed=True)
     ledger.consumer = consumer_of(app)
-    ledger.consumer.at = FACTS
+    ledger.consumer.at = EVENTS
     async with ledger.consumer.reading():
         assert ledger.rewinds.due() == [ledger.writer]
         assert ledger.rewinds.due() == []
         await ledger.rewinds.go_back(ledger.writer, 0)
-        await ledger.fold()
+        await ledger.process()
 
 
 async def test_a_failed_query_for_the_ledgers_start_is_retried_without_a_new_event(
@@ -225,9 +225,9 @@ async def test_an_event_that_stays_missing_is_an_error_and_many_recovered_ones_a
         await ledger.take(offset + 1)
         await ledger.take(offset)
     for _ in range(REWINDS_MAX):
-        await ledger.take(FACTS + 2 * REWINDS_MAX)
+        await ledger.take(EVENTS + 2 * REWINDS_MAX)
     with pytest.raises(LedgerHoleError):
-        await ledger.take(FACTS + 2 * REWINDS_MAX)
+        await ledger.take(EVENTS + 2 * REWINDS_MAX)
 
 
 async def test_a_partition_that_is_revoked_meanwhile_is_not_sought(
