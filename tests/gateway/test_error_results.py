@@ -15,7 +15,7 @@ TEXTS = [
     *("Failed to book", "http.TimeoutError(1)", "Exception: no", "keyerror: x", "Traceback (most recent call last)"),
     *("", "Booked.", "failover", "0 errors", "Errors were fixed", "Failed tomatoes", "{not JSON"),
 ]
-NAMES = [*error_results._FIELDS, *error_results._SUCCESS_FLAGS, "error", "errors", "id"]
+NAMES = [*error_results._FLAGS, error_results._STATUS, *error_results._SUCCESS_FLAGS, "error", "errors", "id"]
 VALUES = [True, False, None, 0, 1, "", "ERROR", "pending", *error_results._FAILED, [], ["error"], {}, {"code": 1}]
 
 PROGRAM = """
