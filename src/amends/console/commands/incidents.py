@@ -196,7 +196,7 @@ def resolve(
     no_effect: Annotated[
         bool,
         typer.Option(
-            "--no-effect", help="With retry: confirm that no earlier attempt took effect, so it is sent anew."
+            "--no-effect", help="With retry: confirm that no earlier attempt took effect, so it is sent again."
         ),
     ] = False,
     other_names: Annotated[

@@ -38,7 +38,7 @@ _ACCEPT_RISK = ActionInput("accept_risk", "I have checked the service, and the u
 _ACCEPT_NAME = replace(_ACCEPT_RISK, label="The name is right, although amends has no record of it")
 _ACCEPT_MORE = ActionInput("accept_risk", "I accept the risk of an amount above the call's own", "checkbox")
 _NO_EFFECT = ActionInput(
-    "no_effect", "The service shows that no earlier attempt took effect or still can: send it anew", "checkbox"
+    "no_effect", "The service shows that no earlier attempt took effect or still can: send it again", "checkbox"
 )
 _OTHER_NAMES = ActionInput("other_names", "The undo now takes other argument names", "checkbox")
 
