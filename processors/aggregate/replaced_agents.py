@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step
+from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, WITHOUT_EFFECT, Step
 from amends.processors.model.step_queries import call_status
 from amends.schemas.attributes.calls import REPLAYED
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
@@ -33,12 +33,18 @@ def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent)
 
 
 def claim(workflow: Workflow, success: WorkflowEvent) -> None:
-    """Unmark the calls whose result the owner has replayed or received. A success without `REPLAYED` includes all."""
+    """Unmark the calls whose result the owner has replayed or received, or that only the owner has really sent.
+
+    A success without `REPLAYED` includes all calls.
+    """
+    owner = workflow.header.lease.instance
     for step in [each for each in workflow.steps if each.handling.is_unclaimed]:
         is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
         attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
         answered = (each for each in attempts if each.state is ATTEMPT_SUCCEEDED or each.accepted)
-        if is_replayed or any(is_attempt_of(each.name, workflow.header.lease.instance) for each in answered):
+        is_received = any(is_attempt_of(each.name, owner) for each in answered)
+        is_own = all(is_attempt_of(each.name, owner) for each in step.attempts if each.state not in WITHOUT_EFFECT)
+        if is_replayed or is_received or is_own:
             workflow.put(step.with_handling(is_unclaimed=False))
 
 
