@@ -87,7 +87,7 @@ NEW = Decision("new")
 REPLAY = Decision("replay")
 """The call gets the recorded result."""
 VERIFY = Decision("verify")
-"""The tool's `verify` is asked first. The call is replayed if the effect is there, and is doubted if not."""
+"""The tool's `verify` is asked first, if it has one. The call is doubted if the effect is gone, or else replayed."""
 RESEND = Decision("resend")
 """The call is sent again, under its first key if the tool takes one."""
 FETCH = Decision("fetch")
