@@ -341,7 +341,7 @@ class CallLog:
         self.unanswered.add(attempt)
         step.positions[attempt] = LedgerPosition(epoch, IN_FLIGHT)
         after = call.after and self._step_ids(call.after)
-        deciding = self._self_undos.deciding.get(tool_name, frozenset())
+        deciding = self._self_undos.deciding(tool_name)
         admitted = Admitted(step.step_id, step.call_id, attempt, after, step.captured, again, deciding, step.key)
         if self.kept is None:
             return admitted

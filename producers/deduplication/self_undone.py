@@ -32,14 +32,16 @@ from amends.producers.model.effects import Admit
 from amends.schemas.contract import UndoTerms
 from amends.schemas.rules.data_flow import UndoTargetIds, deciding, newly_made, target_of
 
+_NONE: frozenset[str] = frozenset()
+
 
 class SelfUndoTracker:
     """Finds self-undone calls among the caller's `steps`. Not thread-safe: the caller holds the scope's lock."""
 
     def __init__(self, steps: Mapping[str, KnownStep]) -> None:
         self._steps = steps
-        # by tool, the arguments that identify which call a call of it undoes or is covered by
-        self.deciding: dict[str, frozenset[str]] = {}
+        # argument names, by tool that undoes or is covered by other calls
+        self._deciding: dict[str, frozenset[str]] = {}
         self._undone_with: dict[str, dict[str, UndoTerms]] = {}  # agent tool -> the undos that it performs, by tool
         self._covering: dict[str, UndoTerms] = {}  # by tool whose undo covers other tools
 
@@ -49,7 +51,11 @@ class SelfUndoTracker:
             self._covering[tool_name] = undo
         self._undone_with.setdefault(undo.agent_tool, {})[tool_name] = undo
         for tool in (undo.agent_tool, *undo.covers):
-            self.deciding[tool] = self.deciding.get(tool, frozenset()) | deciding(undo.arguments)
+            self._deciding[tool] = self._deciding.get(tool, frozenset()) | deciding(undo.arguments)
+
+    def deciding(self, tool_name: str) -> frozenset[str]:
+        """Return the arguments that identify which call a call of this tool undoes or is covered by."""
+        return self._deciding.get(tool_name, _NONE)
 
     def needs(self, step: KnownStep) -> bool:
         """Return whether the ids in `step` are needed to decide which calls may run again."""

@@ -18,28 +18,30 @@ class ConcurrentWriters:
 
     Attributes:
         read_to: The offset up to which all events of other writers are known.
-        may_write: Whether another process may have written events that have not been read.
     """
 
     def __init__(self, instance: str, lease_ms: int, started_offset: int) -> None:
         self.read_to = started_offset
-        self.may_write = False
         self._instance = instance
         self._lease_ms = lease_ms
         self._answered = started_offset
-        self._seen_at_ms = 0  # `elapsed_ms` of the last sign of another writer
+        self._seen_at_ms: int | None = None  # `elapsed_ms` of the last sign of another writer; None if there is none
         self._resumed = False
         self._rival_calls: History = ()  # the step events that were last read of another live agent
+
+    def may_write(self) -> bool:
+        """Return whether another process may have written events that have not been read."""
+        return self._seen_at_ms is not None
 
     def observe_status(self, answers_offset: int, *, resumed: bool) -> None:
         """Handle a status record that confirms the workflow STARTED at `answers_offset`."""
         if resumed and not self._resumed:
-            self._note_writer()
+            self._seen_at_ms = clock.elapsed_ms()
             self._resumed = True
         if answers_offset > self._answered:
-            if not self.may_write:
+            if self._seen_at_ms is None:
                 self.read_to = answers_offset
-            self._note_writer()
+            self._seen_at_ms = clock.elapsed_ms()
             self._answered = answers_offset
 
     def written(self, history: History, to_offset: int, since_ms: int | None = None) -> History:
@@ -56,18 +58,14 @@ class ConcurrentWriters:
         earlier = self._rival_calls
         of_agents = tuple((offset, event) for offset, event in theirs if _is_of_agent(event))
         if of_agents:
-            self._note_writer()
+            self._seen_at_ms = clock.elapsed_ms()
             if calls := tuple((offset, event) for offset, event in of_agents if isinstance(event, StepEvent)):
                 self._rival_calls = calls
-        elif self.may_write and since_ms is not None and since_ms - self._seen_at_ms > self._lease_ms:
-            self.may_write = False
+        elif self._seen_at_ms is not None and since_ms is not None and since_ms - self._seen_at_ms > self._lease_ms:
+            self._seen_at_ms = None
             self._rival_calls = ()
         self.read_to = max(self.read_to, to_offset)
         return earlier + theirs
-
-    def _note_writer(self) -> None:
-        self._seen_at_ms = clock.elapsed_ms()
-        self.may_write = True
 
     def _is_ours(self, event: object) -> bool:
         if isinstance(event, StepEvent):

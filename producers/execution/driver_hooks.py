@@ -36,8 +36,8 @@ _MYSQL_ROLLBACKS = ("rollback", "close", "disconnect", "ensure_closed", "cmd_res
 
 def listen_to_drivers() -> None:
     """Begin to follow the statements of the drivers that the program has loaded."""
-    for name in list(UNWRAPPED_DRIVERS):
-        if name in sys.modules and (listen := UNWRAPPED_DRIVERS.pop(name, None)):
+    for name in list(_unwrapped):
+        if name in sys.modules and (listen := _unwrapped.pop(name, None)):
             try:
                 listen(importlib.import_module(name))  # this waits if another thread is still importing it
             except (AttributeError, ImportError) as error:
@@ -236,7 +236,7 @@ def _read_flag(is_open: Callable[[Any], object]) -> ReadStatus:
     return status
 
 
-UNWRAPPED_DRIVERS: dict[str, Callable[[Any], None]] = {
+_unwrapped: dict[str, Callable[[Any], None]] = {
     "sqlalchemy": _listen_to_sqlalchemy,
     "psycopg": _listen_to_psycopg,
     "asyncpg": _listen_to_asyncpg,

@@ -105,7 +105,7 @@ class Runtime:
         """Start sending heartbeats for a scope that has been opened."""
         ledger = self.ledger
         if self._lane_watch is not None:
-            scope.on_contract = self._lane_watch.note
+            scope.on_call = self._lane_watch.note
         with self._lock:
             if self._heartbeat_thread is None:
                 self._heartbeat_thread = HeartbeatThread(ledger)

@@ -16,7 +16,7 @@ from typing import Any
 from amends.producers.deduplication.capture_tables import capture_tables
 from amends.producers.deduplication.sql_transaction import BeginCall
 from amends.producers.execution.django_transactions import list_atomic_connections, listen_to_django, watch_atomic_block
-from amends.producers.execution.driver_hooks import UNWRAPPED_DRIVERS, listen_to_drivers
+from amends.producers.execution.driver_hooks import listen_to_drivers
 from amends.producers.execution.driver_transactions import Watch, find_callers_transaction, find_watch, watching
 from amends.producers.execution.method_hooks import wrap
 from amends.producers.execution.session_transactions import list_open_sessions, listen_to_sessions, watch_sessions
@@ -83,22 +83,19 @@ def is_in_transaction() -> bool:
 
 @contextmanager
 def _watch_tool(begin: BeginCall) -> Iterator[None]:
-    if not sys.modules.keys().isdisjoint(list(UNWRAPPED_DRIVERS)):
-        listen_to_drivers()
+    listen_to_drivers()
     around = find_callers_transaction()
     outer = find_watch()
     watch = Watch(capture_tables.get())
     with closing(watch), watching(watch, outer), ExitStack() as stack:
         if "sqlalchemy.orm" in sys.modules:
             stack.enter_context(watch_sessions(watch, outer, begin))
-        if "django.db" in sys.modules:
-            for connection in list_atomic_connections():
-                stack.enter_context(watch_atomic_block(connection, begin))
+        for connection in list_atomic_connections():
+            stack.enter_context(watch_atomic_block(connection, begin))
         try:
             yield
         finally:
-            if watch.writes or watch.is_lost:
-                watch.follow(begin)
+            watch.follow(begin)
             if around and around.is_followed and not watch.writes:
                 around.add(begin(False))
 

@@ -67,7 +67,7 @@ class HostedRuntime(Runtime, ABC):
         """Note that a workflow's block is about to write its STARTED event."""
 
     def on_call(self, contract: Contract) -> None:
-        """Note that a tool or a recorder step is about to be called under this contract, once for each block."""
+        """Note that a tool or a recorder step is about to be called under this contract."""
 
     @abstractmethod
     def around_tool(self, workflow: WorkflowHandle, name: str, body: ToolBody) -> AbstractContextManager[ToolBody]:
@@ -75,5 +75,5 @@ class HostedRuntime(Runtime, ABC):
 
     def entered(self, scope: Scope) -> None:
         scope.around_tool = partial(self.around_tool, WorkflowHandle(scope))
-        scope.on_contract = self.on_call
+        scope.on_call = self.on_call
         super().entered(scope)

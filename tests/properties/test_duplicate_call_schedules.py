@@ -133,8 +133,7 @@ def test_in_every_order_two_processes_that_wait_for_one_approval_have_one_effect
             ):
                 agents = [Agent(wf, asked, world, sees=APPROVAL_STEPS) for wf in (one, two)]
                 for wf in (one, two):
-                    wf._session.scope.events.others._seen_at_ms = 0
-                    wf._session.scope.events.others.may_write = knows
+                    wf._session.scope.events.others._seen_at_ms = 0 if knows else None
                 for index in [0 if index in chosen else 1 for index in range(2 * steps)] + [0, 1] * steps:
                     agents[index].act()
                 one.leave_open("1h")

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_359,
-    "agent, job S": 1_109,
+    "agent, job H": 2_479,
+    "agent, job S": 1_153,
     "state machine, job H": 1_376,
     "state machine, job S": 1_771,
 }

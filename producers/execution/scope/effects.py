@@ -98,7 +98,7 @@ class Scope:
     has_referred = False  # a child may have started
     span: Span | None = None  # the workflow's span, if the process has a tracer provider
     around_tool: AroundTool | None = None  # set by a `HostedRuntime`
-    on_contract: Callable[[Contract], None] | None = None  # is shown each contract once, to check its lane
+    on_call: Callable[[Contract], None] | None = None  # set by a runtime that checks lanes
     late_start: LateStart | None = None  # set while the start is put off, or has failed then
 
     def __init__(self, opening: Opening, process: Process) -> None:
@@ -107,7 +107,6 @@ class Scope:
         self.process_id = _process_id
         self.is_left = False  # the block has ended; it would miss a rollback, so it starts no calls or children
         self.secrets: set[str] = set()  # from all calls, because an error can surface far from the call with the secret
-        self.reported_contracts: set[bytes] = set()  # those that `on_contract` has been shown
         self.standing_within_ms = opening.config.standing_within_ms
         self._process = process
         self._ledger = process.ledger
@@ -174,7 +173,7 @@ class Scope:
         if type(effect) is AwaitProcessed:
             return self.status.if_processed(effect.offset) or LATER
         if type(effect) is ReadOthers:
-            return LATER if effect.surely or self.events.others.may_write else ()
+            return LATER if effect.surely or self.events.others.may_write() else ()
         if isinstance(effect, QueueEvent):
             return self.events.queue(effect.event)
         if isinstance(effect, AdmitAgain):

@@ -104,9 +104,8 @@ class StatusTracker:
         """Note that a call may have had an effect which no status from before `offset` accounts for."""
         if offset > self._called_to:
             self._called_to = offset
-            status = self.latest
-            if status is not None and self.folded_to < offset and (status.phase in ROLLBACK_PHASES or not status.known):
-                self.latest = with_unread_calls(status)
+            if self.latest is not None and self.folded_to < offset:
+                self.latest = with_unread_calls(self.latest)
 
     def note_started(self, offset: int) -> None:
         """Note a call's STARTED, unless a rollback is known, so that the fence keeps the call from being made."""

@@ -20,7 +20,7 @@ from amends.schemas.rules.data_flow import id_fields, is_id, is_id_name
 from amends.schemas.rules.record_names import CHARACTERS_MAX, FROM_INPUT, FROM_OUTPUT, NAMES_MAX
 from amends.schemas.serialization.codec import decode_as
 from amends.tools.arguments import resource_keys
-from amends.tools.arguments.credentials import find_credentials, list_texts, mentions_credential, replace_credentials
+from amends.tools.arguments.credentials import list_texts, mentions_credential, replace_credentials
 from amends.tools.arguments.expressions import (
     MISSING,
     SEARCH_ERRORS,
@@ -52,9 +52,7 @@ def name_records(started: StepEvent, outcome: StepEvent | Resolution | None = No
 
 def name_input(contract: Contract, input: Mapping[str, Any], secrets: Collection[str] = ()) -> dict[str, str]:
     """Name the resources that the contract selects from a call's recorded arguments. A constant names no record."""
-    root = {"input": decoded_form(dict(input))}
-    if find_credentials(root["input"]):
-        root["input"] = replace_credentials(dict(input), lambda *_: None)
+    root = {"input": replace_credentials(dict(input), lambda *_: None)}
     found: list[tuple[str, str]] = []
     for text in contract.resources:
         with suppress(*SEARCH_ERRORS):  # a stored contract may have an invalid expression

@@ -161,7 +161,7 @@ class Binding:
             carried = _chain.get()[1:]
             _chain.reset(self._tokens[0])
             active_runner.reset(self._tokens[1])
-            self._carried = carried and tuple(block for block in carried if not block.exited)
+            self._carried = tuple(block for block in carried if not block.exited)
 
 
 def find_owner(*, of_workflow: bool = False) -> AnyRunner | tuple[Block, ...] | None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import dataclasses
 from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
 from amends.tools.arguments.injected import is_context
@@ -17,11 +16,12 @@ def copy_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
     Any other object, such as a client or a framework's context, is passed on as it is. So is a value that contains
     itself or cannot be copied.
     """
-    copies = dict(arguments)
+    copies: dict[str, Any] = {}
     for name, value in arguments.items():
-        if type(value) not in (str, int, float, bool):
-            with suppress(RecursionError, TypeError, copy.Error):
-                copies[name] = _copy(value)
+        try:
+            copies[name] = _copy(value)
+        except (RecursionError, TypeError, copy.Error):
+            copies[name] = value
     return copies
 
 

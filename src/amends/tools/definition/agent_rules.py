@@ -45,7 +45,7 @@ def find_refusal(result: object, contract: Contract, rules: AgentRules) -> str |
             return "refusal_text"
         if text is None or text.startswith("{"):
             warn_once(contract.tool_name, "refusal_text reads only plain text, and a result is data. Use refused_when")
-    return REFUSED_WHEN if REFUSED_WHEN in contract.attributes and is_refused(contract, result) else None
+    return REFUSED_WHEN if is_refused(contract, result) else None
 
 
 def parse_agent_rules(

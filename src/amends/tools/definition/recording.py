@@ -47,8 +47,10 @@ def find_reads(shape: Shape, contract: Contract, capture: Handler | None) -> Rea
     return reads
 
 
-def has_context(shape: Shape, given: Mapping[str, Any]) -> bool:
-    """Return whether a framework's context may be among the arguments that no annotation marks as injected."""
+def has_injected(shape: Shape, given: Mapping[str, Any]) -> bool:
+    """Return whether `split_injected` may find anything."""
+    if shape.injected:
+        return True
     for name in shape.may_be_context:  # noqa: SIM110 - runs on every call, and a generator is slower
         if name in shape.variable or is_context(given.get(name)):
             return True

@@ -114,7 +114,6 @@ class Shape:
     variable: frozenset[str] = field(init=False)  # `*args` and `**kwargs`
     required: frozenset[str] = field(init=False)  # recorded parameters without a default
     takes_any_keyword: bool = field(init=False)
-    scalars: set[tuple[str, type]] = field(init=False)  # the names and types whose values need no validation
     unresolved: tuple[str, ...] = field(init=False)  # parameters whose annotation could not be evaluated
     may_hide: bool = field(init=False)  # otherwise `find_hidden` never finds anything
     _hidden: dict[int, Hidden] = field(init=False, default_factory=dict, compare=False)  # see `_read_hidden`
@@ -152,7 +151,6 @@ class Shape:
         object.__setattr__(self, "unresolved", tuple(n for n, hint in self.hints.items() if has_text(hint)))
         object.__setattr__(self, "may_hide", bool(self.unresolved) or self._read_hidden() != NOTHING_HIDDEN)
         object.__setattr__(self, "variable", frozenset(n for n, p in self.recorded.items() if p.kind in variable))
-        object.__setattr__(self, "scalars", {(name, hint) for name, hint in self.hints.items() if hint in _SCALARS})
         any_keyword = any(p.kind is inspect.Parameter.VAR_KEYWORD for p in self.recorded.values())
         object.__setattr__(self, "takes_any_keyword", any_keyword)
 
@@ -195,6 +193,10 @@ class Shape:
             self._hidden[version] = hidden
         return hidden
 
+    def fits_as_it_is(self, name: str, value: object) -> bool:
+        """Return whether `value` is a scalar of exactly its parameter's type, so that it needs no validation."""
+        return type(value) is self.hints.get(name) and type(value) in _SCALARS
+
     def result(self, payload: bytes | None) -> object:
         """Convert a recorded result to the annotated return type, for example a dict back to its model.
 
@@ -208,7 +210,7 @@ class Shape:
         return value if rebuilt is MISSING else rebuilt
 
     def _fit(self, name: str, value: Any) -> Any:
-        if (name, type(value)) in self.scalars:
+        if self.fits_as_it_is(name, value):
             return value
         hint = self.resolve(self.hints.get(name, Any))
         adapter = _adapter(hint)

@@ -403,7 +403,7 @@ def check_argument_types(tool: ToolDeclaration, found: Resolved) -> Resolved | U
                 f"with {id_class} or str"
             )
     for name, value in found.arguments.items():
-        if isinstance(value, SecretDigest):
+        if isinstance(value, SecretDigest) or shape.fits_as_it_is(name, value):
             continue
         try:
             shape.fit({name: value})

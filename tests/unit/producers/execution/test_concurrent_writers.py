@@ -29,9 +29,9 @@ def test_a_writer_that_has_written_nothing_for_a_lease_is_presumed_gone(now: lis
     others = resumed()
     now[0] += LEASE_MS
     assert others.written((), 47, since_ms=now[0]) == ()
-    assert others.may_write
+    assert others.may_write()
     assert others.written((), 48, since_ms=now[0] + 1) == ()
-    assert not others.may_write
+    assert not others.may_write()
 
 
 def test_a_process_suspended_before_its_read_does_not_presume_other_writers_gone(now: list[int]) -> None:
@@ -40,6 +40,6 @@ def test_a_process_suspended_before_its_read_does_not_presume_other_writers_gone
     others, written_at = resumed(), now[0] + 500
     now[0] += 24_000
     assert others.written((), 47, since_ms=written_at) == ()
-    assert others.may_write
+    assert others.may_write()
     theirs = StepEvent("w", "s", "other/1", 0, StepStatus.STARTED, "shop.charge")
     assert others.written(((60, theirs),), 79, since_ms=now[0]) == ((60, theirs),)
