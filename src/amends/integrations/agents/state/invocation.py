@@ -105,7 +105,7 @@ class Repeats:
     reworded: dict[str, CallRecord] = field(default_factory=dict)
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(slots=True, eq=False, repr=False)
 class ToolInvocation:
     """What happened during one pass of a tool call.
 

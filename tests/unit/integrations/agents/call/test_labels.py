@@ -10,11 +10,12 @@ import httpx
 import pytest
 
 from amends.integrations import answering, intercept
+from amends.integrations.agents.state.context import position
 from amends.integrations.tool_loop import protect
 from amends.producers import receipt, undo
 from amends.schemas.rules.labels import fill_label
 from amends.testing import Sandbox
-from amends.tools import Secret, contract, reversible
+from amends.tools import Secret, contract, read_only, reversible
 
 
 @pytest.fixture(autouse=True)
@@ -111,3 +112,15 @@ def test_a_failed_tool_without_a_step_gets_a_notice_unless_its_alternative_follo
             task.call_tools([(name, {"seat": "1A"}, name)])
         task.finish("Done.")
     assert turn.notice == notice
+
+
+def test_the_context_of_a_running_tool_shows_no_argument():
+    shown = []
+
+    @read_only("look")
+    def look(pin: Annotated[str, Secret]) -> None:
+        shown.append(repr(position.get()))  # as an error reporter prints local variables
+
+    say(look, {"pin": "hunter2"})
+    assert len(shown) == 1
+    assert "hunter2" not in shown[0]
