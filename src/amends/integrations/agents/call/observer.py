@@ -7,9 +7,9 @@ tool-call id. A declared tool therefore records itself exactly once, however dee
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import inspect
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import replace
 from typing import Any
 
 from amends.integrations.agents.base.adapter import Verdict
@@ -24,6 +24,7 @@ from amends.integrations.agents.state.invocation import ToolInvocation
 from amends.integrations.agents.tools.toolbox import Route
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, CallFlow, CallInterceptor, Result, Returned
+from amends.schemas._record import replace
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
@@ -63,8 +64,10 @@ class StepInterceptor(CallInterceptor):
         if id and options.call_id is None and options.tool_call_id is None:
             if self._observers:
                 options = self._name_further_step(bound, id)
+            elif options is NO_OPTIONS:
+                options = CallOptions(tool_call_id=id)
             else:
-                options = CallOptions(tool_call_id=id) if options is NO_OPTIONS else replace(options, tool_call_id=id)
+                options = dataclasses.replace(options, tool_call_id=id)
             bound = replace(bound, options=options)
         observer = StepObserver(bound, invocation, self._handle)
         self._observers.append(observer)
@@ -76,11 +79,11 @@ class StepInterceptor(CallInterceptor):
             before = each.bound
             if before.tool is bound.tool and before.arguments == bound.arguments:
                 if each.has_failed:  # a retry is another attempt at the same step
-                    return replace(
+                    return dataclasses.replace(
                         bound.options, call_id=before.options.call_id, tool_call_id=before.options.tool_call_id
                     )
-                return replace(bound.options, call_id=own)  # the body asks for a second effect
-        return replace(bound.options, tool_call_id=own)
+                return dataclasses.replace(bound.options, call_id=own)  # the body asks for a second effect
+        return dataclasses.replace(bound.options, tool_call_id=own)
 
     def flow(self, call: Call, proceed: Callable[[Call], CallFlow]) -> CallFlow:
         """Check a retry with other arguments. `side_effects` checks any other repeat."""

@@ -6,9 +6,9 @@ the call repeats an earlier one (`task_writes`), and acts on the answer.
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Generator
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
@@ -26,6 +26,7 @@ from amends.integrations.agents.state.undo_gate import UndoGate
 from amends.integrations.agents.writes.listed_writes import LostWrite, NewCall, OpenWrite, RunWrite
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import AskPreflight, Call, CallFlow
+from amends.schemas._record import replace
 from amends.schemas.attributes.calls import MADE_BY, MADE_FOR
 from amends.schemas.attributes.chats import INSIDE
 from amends.schemas.contract import Effect
@@ -69,13 +70,14 @@ def await_own_undo(run: RunContext, call: ToolCall) -> None:
 
     The tool would find its rows still in place, write nothing and report success. The undo would then remove them.
     """
-    assert run.root.earlier is not None
+    root = run.root
+    assert root.earlier is not None
     with suppress(AmendsError):  # the pass reports a contract that does not fit, and a step reports an outage
         maker = name_call(call.name, omit_secrets(call, run.toolbox.find(call)))
-        if any(each.attributes.get(MADE_BY) == maker for each in run.root.earlier.list_put_off_calls()):
-            run.root.settle(lambda undone: undone.attributes.get(MADE_BY) != maker)
-            if run.root.calls.stopped is not None:
-                run.calls.stop(run.root.calls.stopped)
+        if any(each.attributes.get(MADE_BY) == maker for each in root.earlier.list_put_off_calls()):
+            root.settle(lambda undone: undone.attributes.get(MADE_BY) != maker)
+            if root.calls.stopped is not None:
+                run.calls.stop(root.calls.stopped)
 
 
 def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Proceed) -> CallFlow:
@@ -99,7 +101,7 @@ def _check_flow(run: RunContext, handle: WorkflowHandle, call: Call, proceed: Pr
             invocation.require_going_on(new.identity)
     if index.writes.may_concern(new.digest, handle.config.workflow_id):
         if invocation is not None and is_models_tool:
-            new = replace(new, key=build_key(invocation.known, invocation.compared))
+            new = dataclasses.replace(new, key=build_key(invocation.known, invocation.compared))
         return (yield from _repeat_flow(run, handle, new, invocation, proceed))
     paused = root.earlier.paused_calls
     needs_check = invocation is not None and (paused.has_read or paused.how_to_name)
@@ -116,26 +118,27 @@ def _repeat_flow(
     index = run.calls.index
     found = index.writes.find(new)
     write = found and found.write
-    assert run.root.earlier is not None
-    if isinstance(write, OpenWrite) and write.progress == "running" and run.root.settings.is_chat:
+    root = run.root
+    assert root.earlier is not None
+    if isinstance(write, OpenWrite) and write.progress == "running" and root.settings.is_chat:
         # Refused now, this turn would offer Retry, and that would make the call again once the other turn has ended.
-        unwrap_result((yield AskPreflight(partial(run.root.earlier.await_end, write.task_id))))
+        unwrap_result((yield AskPreflight(partial(root.earlier.await_end, write.task_id))))
         found = index.writes.find(new)
         write = found and found.write
     if isinstance(write, OpenWrite):
         raise _build_duplicate_error(write)
-    if invocation is not None and (conflict := run.root.earlier.paused_calls.find_conflict(call)):
+    if invocation is not None and (conflict := root.earlier.paused_calls.find_conflict(call)):
         raise conflict
     bytes_max = handle.config.limits.captured_bytes_max
     if found is None:
         if invocation is not None and not invocation.repeats.skipped:  # a tool's code may make two equal calls
             for lost in index.writes.list_insisted(new):
-                run.root.continued.keep_apart(lost.task_id)
+                root.continued.keep_apart(lost.task_id)
         if invocation is not None and call.capture is not None and call.own_key is None:
-            yield from check_overwrite(describe_turn(run.root), new, invocation, bytes_max)
+            yield from check_overwrite(describe_turn(root), new, invocation, bytes_max)
         return (yield from proceed(call))
     if isinstance(write, LostWrite):
-        return (yield from answer_lost(describe_turn(run.root), handle, new, write, found, invocation, proceed))
+        return (yield from answer_lost(describe_turn(root), handle, new, write, found, invocation, proceed))
     assert isinstance(write, RunWrite)
     if invocation is None:
         return (yield from proceed(call))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import replace
 from typing import Any
 
 from amends.integrations.agents.base.adapter import ToolCall
@@ -20,6 +19,7 @@ from amends.integrations.agents.writes.listed_writes import Member, RunWrite
 from amends.integrations.agents.writes.task_writes import TaskWrites
 from amends.producers.extension import WorkflowHandle
 from amends.producers.extension.model import Call
+from amends.schemas._record import replace
 from amends.schemas.contract import REFUSE, RESULT, Contract, Effect, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
 from amends.schemas.payload.codec import encode_payload

@@ -14,13 +14,13 @@ Otherwise it does not run, because it may be a charge. If the result may be out 
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence
-from dataclasses import replace
 from typing import Any
 
 from amends.common.wording import questions
 from amends.integrations.agents.writes.listed_writes import NewCall
 from amends.producers.extension.model import Call, Effect, Raised, ReadImage
 from amends.schemas import contract as terms
+from amends.schemas._record import replace
 from amends.schemas.payload.codec import canonical_digest, decode_payload, encode_after_image, is_cut
 from amends.schemas.payload.placeholders import UnreadablePayload
 from amends.schemas.rules.repeats import Fate, Write

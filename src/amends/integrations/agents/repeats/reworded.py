@@ -14,13 +14,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
-from dataclasses import replace
 
 from amends.common.wording import questions
 from amends.integrations.agents.base.ending import CallRecord
 from amends.integrations.agents.tools.toolbox import called_as
 from amends.producers.extension import WorkflowHandle, unwrap_result
 from amends.producers.extension.model import Call, CallFlow, resolve_flow
+from amends.schemas._record import replace
 from amends.schemas.contract import ALLOW, Idempotency
 from amends.schemas.rules.repeats import may_overlap, sets_value
 from amends.tools.arguments.resource_keys import resource_digests
