@@ -20,7 +20,7 @@ from amends.kafka.records import Record
 from amends.kafka.signing.keyring import Keyring
 from amends.schemas.facts import LedgerEvent, Resolution, StepEvent
 from amends.schemas.payload.codec import UnreadablePayload
-from amends.schemas.serialization.codec import UnreadableRecord, decode, decode_as
+from amends.schemas.serialization.codec import WIRE_NAMES, UnreadableRecord, decode, decode_as
 
 EVENT_TYPES: tuple[type, ...] = typing.get_args(LedgerEvent)
 DEADLINE_MS = 10_000
@@ -110,7 +110,7 @@ def _decode_step_event(record: Record) -> StepEvent:
 def _outcome(record: Record) -> StepEvent | Resolution:
     event = _decode_event(record)
     if not isinstance(event, StepEvent | Resolution):
-        raise StepGone(f"expected a step's outcome at offset {record.offset}, but found {type(event).__name__}")
+        raise StepGone(f"expected a step's outcome at offset {record.offset}, but found {WIRE_NAMES[type(event)]}")
     return event
 
 
