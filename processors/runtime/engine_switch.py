@@ -30,7 +30,7 @@ from amends.kafka.errors import KafkaFault, TopicsWrong
 from amends.kafka.produce.publisher import Publisher
 from amends.kafka.records import Record, TopicPartition
 from amends.kafka.settings import KafkaSettings
-from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED, Header
+from amends.processors.model.state.header import CLOSED_PHASES, NOT_STARTED
 from amends.processors.runtime.interfaces import ApplicationIdError, EngineError, OtherEngineError
 from amends.processors.runtime.stale_marker import is_changelog_abandoned
 from amends.processors.store import changelog
@@ -177,7 +177,7 @@ def check_rebuild_is_lossless(kafka: KafkaSettings) -> None:
 
 def _lost(reader: PartitionReader, topic: str, engine: str, starts: dict[int, int]) -> Iterator[str]:
     for partition, value in _headers(reader, topic, engine, [p for p, start in starts.items() if start > 0]):
-        header = _header(value)
+        header = changelog.find_header(value)  # unreadable state must not block the rebuild that repairs it
         if header is None or header.phase in (NOT_STARTED, *CLOSED_PHASES):
             continue
         if max(header.started_offset, header.replay.snapshot_to + 1) < starts[partition]:
@@ -211,14 +211,6 @@ def _take_marked(restoring: ChangelogResolver, record: Record) -> None:
         restoring.take(record.key, record.value, read_stamp(record.headers))
     except ValueError:  # unreadable state must not block the rebuild that repairs it
         return
-
-
-def _header(value: bytes | None) -> Header | None:
-    """Decode a header, or return None. Unreadable state must not block the rebuild that repairs it."""
-    try:
-        return None if value is None or changelog.decode_pending_replay(value) else changelog.decode_header(value)
-    except (ValueError, TypeError, KeyError, IndexError):
-        return None
 
 
 def _others(engine: str) -> list[str]:

@@ -48,14 +48,6 @@ def find_state_references(records: Iterable[Record]) -> list[Reference]:
         if record.key is not None and changelog.is_header_key(record.key):
             headers.pop(record.key, None)
             headers[record.key] = record.value
-    return [found for value in headers.values() if value is not None and (found := _parse_reference(value))]
-
-
-def _parse_reference(value: bytes) -> Reference | None:
-    try:
-        header = None if changelog.decode_pending_replay(value) else changelog.decode_header(value)
-    except (ValueError, TypeError, KeyError, IndexError, AttributeError):  # the restore reports unreadable state
-        return None
-    if header is None or header.phase is NOT_STARTED:  # an orphan event can name any offset
-        return None
-    return Reference(header.workflow_id.encode(), header.started_offset)
+    readable = filter(None, map(changelog.find_header, headers.values()))  # the restore reports unreadable state
+    started = (header for header in readable if header.phase is not NOT_STARTED)  # an orphan event can name any offset
+    return [Reference(header.workflow_id.encode(), header.started_offset) for header in started]

@@ -567,14 +567,6 @@ class Partition:
         """Return a tool's circuit breaker."""
         return self._admission.breaker(tool)
 
-    def undos_under_way(self, tool: str) -> int:
-        """Return the number of a tool's undos that have been commanded and have not ended."""
-        return self._admission.under_way(tool)
-
-    def undos_waiting(self) -> int:
-        """Return the number of workflows that are waiting for a limit or a circuit breaker."""
-        return self._admission.waiting()
-
     def held(self) -> int:
         """Return the number of loaded runs, in any phase."""
         return len(self._slots)

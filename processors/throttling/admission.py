@@ -530,10 +530,6 @@ class Admission:
         """Return the number of runs whose undos wait at a limiter of this lane or of its tools."""
         return sum(len(each.queue) for each in self._contended if each.lane == lane or each is self._lanes.get(lane))
 
-    def under_way(self, tool: str) -> int:
-        """Return the number of a tool's undos that have been commanded and have not ended."""
-        return self._tool(tool, None).taken
-
     # --- limiters ---------------------------------------------------------------------------------------------------
 
     def _lane(self, name: str) -> Limiter:

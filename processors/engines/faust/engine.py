@@ -87,7 +87,6 @@ class FaustEngine:
     Args:
         rebuild: Discard each partition's state once and rebuild it from the ledger.
         faults: A test hook; see `FAULT_POINTS` in `runtime/interfaces.py`.
-        sweep_ms: The interval between changelog repair passes.
     """
 
     def __init__(
@@ -98,13 +97,12 @@ class FaustEngine:
         *,
         rebuild: bool = False,
         faults: Faults = no_faults,
-        sweep_ms: int = COMPACTION_LAG_MS // 3,
     ) -> None:
         self._stopping = False
         self._queries = BrokerQueries(kafka, settings, state_machine, self._on_restore_progress)
         self._driver = PartitionDriver(kafka, settings)
         self._repair = ChangelogRepair(
-            self._queries.late_records, first_ms=2 * settings.session_timeout_ms, every_ms=sweep_ms
+            self._queries.late_records, first_ms=2 * settings.session_timeout_ms, every_ms=COMPACTION_LAG_MS // 3
         )
         self._seeker = GapSeeker(kafka.topics.ledger, self._queries.ledger_begins, lambda: self.consumer())  # noqa: PLW0108  # set later
         beat_ms = heartbeat_ms(settings)

@@ -27,6 +27,8 @@ from amends.schemas.topics import Topics
 
 __all__ = ["MemoryBroker", "MemoryEngine", "StoredRecord"]
 
+STEP_EVENTS_MAX = 1_000
+
 
 @dataclass(slots=True)
 class _Held:
@@ -210,10 +212,10 @@ class MemoryEngine:
 
     # --- many steps -------------------------------------------------------------------------------------------------
 
-    def step(self, partition: int, *, facts_max: int = 1_000) -> int:
+    def step(self, partition: int) -> int:
         """Apply new events, fire timers, send output and checkpoint. Return the number of events and records sent."""
         done = 0
-        while done < facts_max and self.apply_next(partition):
+        while done < STEP_EVENTS_MAX and self.apply_next(partition):
             done += 1
         self.tick(partition)
         done += self._send_all(self._held[partition])

@@ -18,11 +18,10 @@ import base64
 import http.client
 import json
 import ssl
-import time
-from collections.abc import Callable
 from typing import Any, Self
 from urllib.parse import quote, urlsplit
 
+from amends.common.clock import monotonic_ms
 from amends.common.errors import SettingsWrong
 from amends.kafka.schema_registry.responses import (
     NO_REGISTRY,
@@ -96,13 +95,10 @@ class SchemaRegistryClient:
         SettingsWrong: A certificate file cannot be read.
     """
 
-    def __init__(
-        self, settings: SchemaRegistrySettings, *, monotonic_ms: Callable[[], float] = lambda: time.monotonic() * 1000
-    ) -> None:
+    def __init__(self, settings: SchemaRegistrySettings) -> None:
         self._settings = settings
         self._urls = list(settings.url)
         self._connection: http.client.HTTPConnection | None = None
-        self._monotonic_ms = monotonic_ms
         self._until_ms: float | None = None
         self._is_known_registry = False
         self._tls_context = build_tls_context(settings) if any(url.startswith("https") for url in self._urls) else None
@@ -119,7 +115,7 @@ class SchemaRegistryClient:
 
     def within(self, duration_ms: float) -> Self:
         """Set one deadline, `duration_ms` from this call, for all later requests together."""
-        self._until_ms = self._monotonic_ms() + duration_ms
+        self._until_ms = monotonic_ms() + duration_ms
         return self
 
     def close(self) -> None:
@@ -256,7 +252,7 @@ class SchemaRegistryClient:
     def _timeout_s(self, url: str) -> float:
         left_ms = float(self._settings.request_ms)
         if self._until_ms is not None:
-            left_ms = min(left_ms, self._until_ms - self._monotonic_ms())
+            left_ms = min(left_ms, self._until_ms - monotonic_ms())
         if left_ms <= 0:
             raise SchemaRegistryAway(f"{url} did not respond in time")
         return left_ms / 1000

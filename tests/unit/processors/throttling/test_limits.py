@@ -89,6 +89,11 @@ class Remote:
             self._ledger.wait(max(1, min(due_ms - self._ledger.now_ms, 1_000)))
 
 
+def undos_under_way(ledger, tool):
+    """Return the number of a tool's undos that have been commanded and have not ended."""
+    return ledger.partition._admission._tool(tool, None).taken
+
+
 def any_open(ledger: Ledger) -> bool:
     return ledger.partition.open_workflows() > 0
 
@@ -230,7 +235,7 @@ def test_a_trial_undo_is_retried_when_an_older_attempts_outcome_reopens_the_brea
     ledger.undo("w.pay", UndoStatus.STARTED, attempt=2)
     ledger.undo("w.pay", UndoStatus.UNDONE, attempt=2)
     assert ledger.phase == "COMPENSATED"
-    assert ledger.partition.undos_waiting() == 0
+    assert ledger.partition._admission.waiting() == 0
 
 
 def test_once_it_works_again_undos_go_on_a_few_at_a_time() -> None:
@@ -373,7 +378,7 @@ def test_concurrent_undos_of_a_tool_are_limited() -> None:
     for number in range(100):
         start_rollback(ledger, f"w{number}")
     assert len(ledger.commanded()) == 10
-    assert ledger.partition.undos_waiting() == 90
+    assert ledger.partition._admission.waiting() == 90
     remote.drain()
     assert phases(ledger) == {"COMPENSATED": 100}
 
@@ -488,17 +493,17 @@ def test_a_slot_is_released_however_an_attempt_ends() -> None:
         ledger.undo(f"w{number}.pay", status)  # for good
         if status in (UndoStatus.UNKNOWN, UndoStatus.RELEASED):
             ledger.resolve(f"w{number}.pay", Decision.MARK_UNDONE, writer=Party.PERSON)
-        assert ledger.partition.undos_under_way("pay") == 0, status
-    assert ledger.partition.undos_waiting() == 0
+        assert undos_under_way(ledger, "pay") == 0, status
+    assert ledger.partition._admission.waiting() == 0
 
 
 def test_a_stopped_batch_releases_its_remaining_slots() -> None:
     ledger = ledger_of()
     start_rollback(ledger, "w", TOOL, OTHER)
-    assert ledger.partition.undos_under_way("pay") == 1
+    assert undos_under_way(ledger, "pay") == 1
     ledger.undo("w.book", UndoStatus.STARTED)
     ledger.undo("w.book", UndoStatus.FAILED, retryable=True)
-    assert ledger.partition.undos_under_way("pay") == 0
+    assert undos_under_way(ledger, "pay") == 0
 
 
 # --- what the processor promises of budgets ---------------------------------------------------------------------------
@@ -514,7 +519,7 @@ def test_an_unstarted_command_yields_its_slot_to_an_undo_that_must_run_before_it
     assert ledger.commanded()[-1] == [("w.pay", 0, 0)]  # and nobody has begun it
     ledger.resolve("w.book", Decision.RETRY, writer=Party.PERSON)
     assert ledger.commanded()[-1][0][0] == "w.book"
-    assert ledger.partition.undos_waiting() == 0
+    assert ledger.partition._admission.waiting() == 0
 
 
 @pytest.mark.parametrize("late", ["child", "open call", "call that halts"])
@@ -555,7 +560,7 @@ def test_the_rest_of_a_batch_is_not_commanded_on_the_slot_of_its_running_member(
     ledger.undo("book", UndoStatus.UNDONE)
     ledger.wait(6_000)
     assert ledger.commanded()[-1] == [("pay", 0, 0)]
-    assert ledger.partition.undos_waiting() == 0
+    assert ledger.partition._admission.waiting() == 0
 
 
 @pytest.mark.parametrize("again", ["cut", "parted"])
@@ -573,7 +578,7 @@ def test_a_batch_that_is_commanded_again_shorter_keeps_the_slots_of_its_first_co
     ledger.undo("ship", UndoStatus.UNDONE)
     ledger.wait(6_000)
     assert ledger.commanded()[-1] == [("book", 0, 0)]
-    assert ledger.partition.undos_under_way("pay") == 1
+    assert undos_under_way(ledger, "pay") == 1
     ledger.undo("book", UndoStatus.STARTED)
     ledger.undo("book", UndoStatus.UNDONE)
     ledger.wait(6_000)
@@ -624,7 +629,7 @@ def measure_growth_while_waiting(count: int) -> int:
     gc.collect()  # empties the interpreter's free lists, too, which count as held
     after, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
-    assert partition.undos_waiting() == count - SLOW_START_PERMITS
+    assert partition._admission.waiting() == count - SLOW_START_PERMITS
     return after - before
 
 
