@@ -12,6 +12,8 @@ from tests.postgres.databases import column
 from tests.support.browser import open_page
 from tests.support.guarded_app import serving
 
+from amends.integrations.agents.tools import foreign_agents
+
 
 @pytest.fixture
 def page():
@@ -19,7 +21,8 @@ def page():
         yield page
 
 
-def test_undo_deletes_the_row_and_a_reload_changes_nothing(database, sandbox, page, tmp_path, caplog):
+def test_undo_deletes_the_row_and_a_reload_changes_nothing(database, sandbox, page, tmp_path, caplog, monkeypatch):
+    monkeypatch.setattr(foreign_agents, "list_loaded", list)  # other tests have imported frameworks, unlike the program
     readme = (ROOT / "README.md").read_text("utf-8")
     database.run(re.search(r'-c "(create table .+)"', readme)[1])
     (tmp_path / "todo.py").write_text(re.search(r"```python server\n(.*?)```", readme, re.DOTALL)[1])
