@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import psutil
 import stripe
 
 from amends.local.scenarios.services import demo_services
@@ -10,6 +11,7 @@ from amends.local.story.remote import call
 
 
 def test_the_audit_reads_charges_refunds_and_both_histories_from_the_services() -> None:
+    before = set(psutil.Process().children())
     with demo_services() as outside:
         addresses = outside.addresses
         client = stripe.StripeClient(STRIPE_TOKEN, base_addresses={"api": addresses.payments}, max_network_retries=0)
@@ -37,7 +39,7 @@ def test_the_audit_reads_charges_refunds_and_both_histories_from_the_services() 
         )
         call("POST", f"{addresses.warehouse}/reservations/{made['id']}/release", {}, key="u")
         seen = {(thing.kind, thing.order): thing.undone for thing in outside.world()}
-        children = outside.children
+        children = set(psutil.Process().children()) - before
     assert seen == {
         ("charge", "o-1"): 0,
         ("charge", "o-2"): 1,
@@ -45,4 +47,4 @@ def test_the_audit_reads_charges_refunds_and_both_histories_from_the_services() 
         ("label", "o-1"): 0,
         ("reservation", "o-1"): 1,
     }
-    assert not any(child.alive for child in children)
+    assert [child.is_running() for child in children] == [False] * 4
