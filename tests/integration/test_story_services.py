@@ -39,7 +39,8 @@ def test_the_audit_reads_charges_refunds_and_both_histories_from_the_services() 
         )
         call("POST", f"{addresses.warehouse}/reservations/{made['id']}/release", {}, key="u")
         seen = {(thing.kind, thing.order): thing.undone for thing in outside.world()}
-        children = set(psutil.Process().children()) - before
+        new = set(psutil.Process().children()) - before
+        children = [each for each in new if "amends.local.story." in " ".join(each.cmdline())]
     assert seen == {
         ("charge", "o-1"): 0,
         ("charge", "o-2"): 1,
