@@ -8,9 +8,20 @@ A replaced agent's failure undoes nothing. It is reported only if the turn then 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state.step import ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, WITHOUT_EFFECT, Step
+from amends.processors.model.state.header import RUNNING
+from amends.processors.model.state.step import (
+    ABSENT,
+    ATTEMPT_SUCCEEDED,
+    NO_EFFECT,
+    PRESENT,
+    WITHOUT_EFFECT,
+    Attempt,
+    Step,
+)
 from amends.processors.model.step_queries import call_status
 from amends.schemas.attributes.calls import REPLAYED
 from amends.schemas.facts import Party, StepEvent, WorkflowEvent
@@ -22,18 +33,21 @@ _REASON = "another agent made it after it had been replaced, and may rely on it"
 
 
 def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent) -> Step:
-    """Return a step after a STARTED, marked if a send of an agent other than the owner may make its effect."""
-    if is_attempt_of(event.attempt, workflow.header.lease.instance):
+    """Return a step after a STARTED, marked if another agent has begun it, or may get the owner's result."""
+    owner = workflow.header.lease.instance
+    if is_attempt_of(event.attempt, owner) or len(after.attempts) == len(before.attempts):
         return after
-    may_act = len(after.attempts) > len(before.attempts) and call_status(before) is not PRESENT
+    is_begun = not before.attempts or call_status(before) is ABSENT
+    is_owners = any(is_attempt_of(each.name, owner) for each in before.attempts)
+    may_take_result = is_owners and call_status(before) is not PRESENT and workflow.header.phase is RUNNING
     is_call = event.writer is Party.AGENT and not event.call_id.endswith(UNDONE_BY_RELATIVE)
-    if may_act and is_call and workflow.header.rules >= RULES_OF_1_0:
-        return after.with_handling(is_unclaimed=True)
+    if is_call and workflow.header.rules >= RULES_OF_1_0:
+        return after.with_handling(is_unclaimed=True) if is_begun or may_take_result else after
     return after
 
 
 def claim(workflow: Workflow, success: WorkflowEvent) -> None:
-    """Unmark the calls whose result the owner has replayed or received, or that only the owner has really sent.
+    """Unmark the calls that the owner has replayed or made too, unless only another agent has their result.
 
     A success without `REPLAYED` includes all calls.
     """
@@ -41,11 +55,14 @@ def claim(workflow: Workflow, success: WorkflowEvent) -> None:
     for step in [each for each in workflow.steps if each.handling.is_unclaimed]:
         is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
         attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
-        answered = (each for each in attempts if each.state is ATTEMPT_SUCCEEDED or each.accepted)
-        is_received = any(is_attempt_of(each.name, owner) for each in answered)
-        is_own = all(is_attempt_of(each.name, owner) for each in step.attempts if each.state not in WITHOUT_EFFECT)
-        if is_replayed or is_received or is_own:
+        sent = [each for each in attempts if each.state not in WITHOUT_EFFECT and is_attempt_of(each.name, owner)]
+        is_result_lost = _has_result(step.attempts) and not _has_result(sent)
+        if is_replayed or (sent and not is_result_lost):
             workflow.put(step.with_handling(is_unclaimed=False))
+
+
+def _has_result(attempts: Iterable[Attempt]) -> bool:
+    return any(each.state is ATTEMPT_SUCCEEDED or each.accepted for each in attempts)
 
 
 def leave_out(workflow: Workflow, offset: int, at_ms: int) -> None:
