@@ -55,7 +55,8 @@ def claim(workflow: Workflow, success: WorkflowEvent) -> None:
     for step in [each for each in workflow.steps if each.handling.is_unclaimed]:
         is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
         attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
-        sent = [each for each in attempts if each.state not in WITHOUT_EFFECT and is_attempt_of(each.name, owner)]
+        owners = (each for each in attempts if is_attempt_of(each.name, owner))
+        sent = [each for each in owners if each.state not in WITHOUT_EFFECT and not each.absent]
         is_result_lost = _has_result(step.attempts) and not _has_result(sent)
         if is_replayed or (sent and not is_result_lost):
             workflow.put(step.with_handling(is_unclaimed=False))

@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    17101403788: "a call that was proven absent stood for a replaced agent's equal call, which got no incident",
     17101402223: "a success did not wait for its own unknown call, which a replaced agent had begun and never sent",
     17101115897: "checker: a success waited for an earlier rollback, which was held behind an abandoned call",
     17101102090: "only a replaced agent got the result of its successor's call, which stayed without an incident",
