@@ -12,9 +12,7 @@ from collections.abc import Iterable
 
 from amends.processors.aggregate import abandoned_steps
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state.header import RUNNING
 from amends.processors.model.state.step import (
-    ABSENT,
     ATTEMPT_SUCCEEDED,
     NO_EFFECT,
     PRESENT,
@@ -33,42 +31,38 @@ _REASON = "another agent made it after it had been replaced, and may rely on it"
 
 
 def note_sender(workflow: Workflow, before: Step, after: Step, event: StepEvent) -> Step:
-    """Return a step after a STARTED, marked if another agent has begun it, or may get the owner's result."""
-    owner = workflow.header.lease.instance
-    if is_attempt_of(event.attempt, owner) or len(after.attempts) == len(before.attempts):
-        return after
-    is_begun = not before.attempts or call_status(before) is ABSENT
-    is_owners = any(is_attempt_of(each.name, owner) for each in before.attempts)
-    may_take_result = is_owners and call_status(before) is not PRESENT and workflow.header.phase is RUNNING
+    """Return a step after a STARTED, marked if an agent other than the owner has sent it before it took effect."""
+    is_sent = len(after.attempts) > len(before.attempts) and call_status(before) is not PRESENT
     is_call = event.writer is Party.AGENT and not event.call_id.endswith(UNDONE_BY_RELATIVE)
-    if is_call and workflow.header.rules >= RULES_OF_1_0:
-        return after.with_handling(is_unclaimed=True) if is_begun or may_take_result else after
+    is_replaced = not is_attempt_of(event.attempt, workflow.header.lease.instance)
+    if is_sent and is_call and is_replaced and workflow.header.rules >= RULES_OF_1_0:
+        return after.with_handling(is_unclaimed=True)
     return after
 
 
 def claim(workflow: Workflow, success: WorkflowEvent) -> None:
-    """Unmark the calls that the owner has replayed or made too, unless only another agent has their result.
-
-    A success without `REPLAYED` includes all calls.
-    """
-    owner = workflow.header.lease.instance
+    """Unmark the calls that the owner has replayed. A success without `REPLAYED` includes all calls."""
     for step in [each for each in workflow.steps if each.handling.is_unclaimed]:
-        is_replayed = step.step_id in success.attributes.get(REPLAYED, step.step_id)
-        attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
-        owners = (each for each in attempts if is_attempt_of(each.name, owner))
-        sent = [each for each in owners if each.state not in WITHOUT_EFFECT and not each.absent]
-        is_result_lost = _has_result(step.attempts) and not _has_result(sent)
-        if is_replayed or (sent and not is_result_lost):
+        if step.step_id in success.attributes.get(REPLAYED, step.step_id):
             workflow.put(step.with_handling(is_unclaimed=False))
+
+
+def leave_out(workflow: Workflow, offset: int, at_ms: int) -> None:
+    """Leave in place the marked calls that are not the owner's too. Each is reported unless it has had no effect."""
+    for step in [each for each in workflow.steps if each.handling.is_unclaimed and each.effect is not NO_EFFECT]:
+        if not (step.number in workflow.marked or abandoned_steps.is_abandoned(step) or _is_owners(workflow, step)):
+            step = step.with_handling(optional=False).with_abandonment(left_in_place=_REASON)
+            workflow.put(abandoned_steps.review(workflow, step, offset, at_ms))
+
+
+def _is_owners(workflow: Workflow, step: Step) -> bool:
+    """Whether the owner has made an equal call that may have taken effect, and has its result if any agent has."""
+    owner = workflow.header.lease.instance
+    attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
+    owners = (each for each in attempts if is_attempt_of(each.name, owner))
+    sent = [each for each in owners if each.state not in WITHOUT_EFFECT and not each.absent]
+    return _has_result(sent) if _has_result(step.attempts) else bool(sent)
 
 
 def _has_result(attempts: Iterable[Attempt]) -> bool:
     return any(each.state is ATTEMPT_SUCCEEDED or each.accepted for each in attempts)
-
-
-def leave_out(workflow: Workflow, offset: int, at_ms: int) -> None:
-    """Leave the marked calls in place. Each is reported unless it proves to have had no effect."""
-    for step in [each for each in workflow.steps if each.handling.is_unclaimed and each.effect is not NO_EFFECT]:
-        if not (step.number in workflow.marked or abandoned_steps.is_abandoned(step)):
-            step = step.with_handling(optional=False).with_abandonment(left_in_place=_REASON)
-            workflow.put(abandoned_steps.review(workflow, step, offset, at_ms))

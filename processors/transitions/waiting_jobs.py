@@ -28,6 +28,7 @@ from amends.schemas.keys import is_attempt_of
 from amends.schemas.rules.jobs import LATER, NOW, UNDONE_IDS_LENGTH_MAX, is_run_again
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.pauses import PauseKind
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 
 def read_options(workflow: Workflow, started: WorkflowEvent) -> None:
@@ -98,6 +99,8 @@ def keep_earlier_calls(workflow: Workflow) -> None:
     But the last try relies on a call whose equal it has withheld, as when a replaced worker has just sent that call.
     If it has already read of such a call, it withholds its own without any event.
     """
+    if workflow.header.rules >= RULES_OF_1_0 and not workflow.header.lease.resumptions:
+        return  # this is the run's first try, so any other sender is a service or a worker of an earlier run
     instance = workflow.header.lease.instance
     withheld = {step.call_digest for step in workflow.steps if step.call_digest and _is_unsent(step, instance)}
     for step in workflow.steps:
