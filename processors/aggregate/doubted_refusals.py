@@ -20,6 +20,7 @@ for the call's key, so `contradiction` opens at once, and its origin stays uncle
 from __future__ import annotations
 
 from amends.processors.aggregate.late_findings import RECHECKS_MS, next_recheck_ms
+from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.step import WITHOUT_EFFECT, Step
 from amends.processors.model.step_queries import is_doubted_refusal, is_provisional
 from amends.processors.steps.call_attempts import apply_evidence, with_incident
@@ -27,6 +28,7 @@ from amends.schemas._record import replace
 from amends.schemas.attributes.undos import DOUBTED, UNAVAILABLE
 from amends.schemas.contract import Contract
 from amends.schemas.facts import Decision, Origin, Resolution, StepEvent
+from amends.schemas.rules.versions import RULES_OF_1_0
 
 
 def is_finding_denied(before: Step, after: Step) -> bool:
@@ -61,13 +63,15 @@ def after_refusal(step: Step, refusal: StepEvent, contract: Contract | None, at_
     )
 
 
-def apply_answer(step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
+def apply_answer(workflow: Workflow, step: Step, answer: Resolution, offset: int, at_ms: int) -> Step:
     """Return a refused step after an answer of its probe."""
     if not is_provisional(step) or answer.probe_number != step.reconciliation.probes:
         return step  # the check was cancelled, or this answers a repeated command
     if answer.decision is Decision.PRESENT:  # the compensator has checked that it shows the key
         return apply_evidence(step, replace(answer, origin=Origin.UNCLEAR), offset, at_ms)
     step = apply_evidence(step, replace(answer, decision=Decision.UNKNOWN), offset, at_ms)
+    if step.inquiry.probe_at_once and workflow.header.rules >= RULES_OF_1_0:
+        return step  # this probe was sent while the call was open, so the check is still to come
     return step.with_reconciliation(
         recheck_at_ms=next_recheck_ms(step, at_ms, answer) if UNAVAILABLE in answer.attributes else 0
     )

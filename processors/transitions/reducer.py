@@ -397,7 +397,7 @@ def _apply_resolution(workflow: Workflow, event: Resolution, offset: int, at_ms:
         if event.probe_number is None:
             after = call_attempts.apply_evidence(step, event, offset, at_ms)
         elif is_doubted_refusal(step):
-            after = doubted_refusals.apply_answer(step, event, offset, at_ms)
+            after = doubted_refusals.apply_answer(workflow, step, event, offset, at_ms)
         else:
             after = late_findings.apply_answer(workflow, step, event, offset, at_ms)
             if after.reconciliation.recheck_at_ms:

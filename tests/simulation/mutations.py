@@ -689,7 +689,7 @@ def every_refusal_is_believed(patch: pytest.MonkeyPatch) -> None:
 
 
 def findings_after_a_refusal_are_undone(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(doubted_refusals, "apply_answer", call_attempts.apply_evidence)
+    patch.setattr(doubted_refusals, "apply_answer", lambda _, *answer: call_attempts.apply_evidence(*answer))
 
 
 # --- retried jobs -----------------------------------------------------------------------------------------------------
