@@ -18,6 +18,8 @@ from typing import Literal
 
 import msgspec
 
+from amends.schemas._record import Record
+
 Status = Literal["failed", "unknown", "unchecked", "passed"]
 STATUSES: tuple[Status, ...] = ("failed", "unknown", "unchecked", "passed")
 """From worst to best. `unknown` means that a check gave no answer, and `unchecked` that there is none to run."""
@@ -34,8 +36,7 @@ RESULTS_BYTES_MAX = 16_000
 ALL_TOOLS = "*"
 
 
-@dataclass(frozen=True, slots=True)
-class Result:
+class Result(Record):
     """The status that some tools share. A tool's name may be a contract's pattern."""
 
     status: Status
@@ -64,8 +65,7 @@ class Report:
         return not self.has_stopped and now_ms - self.at_ms <= LIVE_MS
 
 
-@dataclass(frozen=True, slots=True)
-class UndoCheck:
+class UndoCheck(Record):
     """The worst status that a lane's compensators report for some tools, and which compensators report it."""
 
     status: Status

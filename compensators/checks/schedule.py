@@ -7,9 +7,10 @@ For the same time, a failure outlasts harmless outcomes, which may never end, as
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import NamedTuple
 
+from amends.schemas._record import Record
 from amends.schemas.undo_checks import REPORT_MS, Status
 
 CONFIRM_MS = 2_000
@@ -29,8 +30,7 @@ class Outcome(NamedTuple):
     retry_after_ms: int = 0
 
 
-@dataclass(frozen=True, slots=True)
-class CheckState:
+class CheckState(Record):
     """What a compensator reports for one check, and when it runs the check again."""
 
     status: Status = "unknown"

@@ -10,7 +10,6 @@ import os
 import pkgutil
 import re
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any
 
@@ -30,6 +29,7 @@ from amends.compensators.declarative.templating import HttpMessage, http_message
 from amends.compensators.execution.http_transport import send_http_request
 from amends.compensators.execution.transport import build_auth_headers
 from amends.compensators.settings import CompensatorSettings
+from amends.schemas._record import Record
 from amends.schemas.contract import HTTP
 from amends.schemas.text import escape_line
 from amends.tools.arguments.secrets import redact_secrets, secret_strings
@@ -53,8 +53,7 @@ _SECRET_VARIABLE = re.compile("TOKEN|SECRET|PASSW|KEY|CREDENTIAL|DSN", re.IGNORE
 _NEEDS_CALL = Outcome("unchecked", "its check needs a workflow's calls, so only an agent's gate can run it")
 
 
-@dataclass(frozen=True, slots=True)
-class RequestCheck:
+class RequestCheck(Record):
     """A check that sends a request. It is equal for all tools that would send the same one."""
 
     name: str
@@ -82,8 +81,7 @@ class RequestCheck:
         return Outcome("unknown" if is_passing_trouble else "failed", why, retry_after_ms=reply.retry_after_ms)
 
 
-@dataclass(frozen=True, slots=True)
-class FunctionCheck:
+class FunctionCheck(Record):
     """A check that calls `module:function`, or else the function in the `checks` of the tool `tool_name`."""
 
     reference: str = ""

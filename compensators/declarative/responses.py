@@ -28,11 +28,12 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from amends.compensators.declarative.conditions import holds
 from amends.compensators.declarative.templating import evaluate_or_none
+from amends.schemas._record import Record
 from amends.tools.answers import Absent, Accepted, AlreadyUndone, InUse, NotUndone, Present, StillThere, Undone, Unknown
 from amends.tools.arguments.error_results import Source, find_error, reported_error
 from amends.tools.arguments.expressions import MISSING, evaluate_condition
@@ -44,8 +45,7 @@ from amends.tools.overrides.request_spec import BODY, CALLER_REJECTED, OK, REFIN
 _SUCCESSES = (200, 201, 204, OK)
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
+class Reply(Record):
     status: int | str
     body: Any = None  # None if there is no readable body
     is_page: bool = False  # an HTML page, such as a login form or a proxy's error page
@@ -61,8 +61,7 @@ class Reply:
         return isinstance(status, int) and is_unavailable_status(status, self.retry_after_ms) and not self.is_replayed
 
 
-@dataclass(frozen=True, slots=True)
-class NotSent:
+class NotSent(Record):
     """No part of the request was sent."""
 
     why: str
@@ -70,8 +69,7 @@ class NotSent:
     is_unavailable: bool = True
 
 
-@dataclass(frozen=True, slots=True)
-class NoReply:
+class NoReply(Record):
     """No response was received, but the request may have arrived."""
 
     why: str

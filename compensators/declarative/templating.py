@@ -28,11 +28,11 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Container, Mapping
-from dataclasses import dataclass
 from typing import Any, cast
 
 from pydantic_core import to_jsonable_python
 
+from amends.schemas._record import Record
 from amends.schemas.payload.codec import contains_not_kept
 from amends.tools.arguments.expressions import SEARCH_ERRORS, search
 from amends.tools.arguments.secrets import percent_encoded
@@ -50,8 +50,7 @@ class Unfit(Exception):  # noqa: N818 - named after the condition
     """The request cannot be built from the recorded values. The message never contains a value."""
 
 
-@dataclass(frozen=True, slots=True)
-class HttpMessage:
+class HttpMessage(Record):
     method: str
     target: str  # path and query, appended to the connection's base path
     headers: Mapping[str, str]

@@ -12,6 +12,7 @@ from pydantic import SecretStr
 
 from amends.common.errors import SettingsWrong
 from amends.compensators.settings import CompensatorSettings
+from amends.schemas._record import Record
 
 log = logging.getLogger(__name__)
 
@@ -38,8 +39,7 @@ class Tls:
     key_password: str | None = field(default=None, repr=False)
 
 
-@dataclass(frozen=True, slots=True)
-class RedisAddress:
+class RedisAddress(Record):
     """Where Redis is and how to authenticate.
 
     `nodes` are the Redis servers, or the sentinels if `service` is set. `path` is a Unix socket, used instead of nodes.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from amends.schemas._record import Record
 from amends.schemas.contract import UndoTerms
 from amends.schemas.topics import Topics
 
 
-@dataclass(frozen=True, slots=True)
-class BreakerConfig:
+class BreakerConfig(Record):
     """When a circuit breaker opens, and for how long."""
 
     failures: int = 5  # workflows whose undos failed since the last undo closed; 0 disables the breaker

@@ -12,7 +12,6 @@ those of one lane in sequence.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
 from heapq import heappop, heappush
 from itertools import islice
 
@@ -37,8 +36,7 @@ EXAMINED_MAX = 64
 """How many ready steps of one tool are examined, in priority order. Some of them may be waiting for a backoff."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowUndoLimits:
+class WorkflowUndoLimits(Record):
     """How many undos of one workflow may run at the same time."""
 
     of_lane: int = 8

@@ -34,7 +34,6 @@ These calls are never re-sent:
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 
 from amends.processors.model.state.base import NOWHERE
@@ -48,6 +47,7 @@ from amends.processors.model.step_queries import (
     undo_arguments_for,
 )
 from amends.processors.model.undo_window import warned_at_ms
+from amends.schemas._record import Record
 from amends.schemas.attributes.contracts import NO_RESEND
 from amends.schemas.contract import COMPARE, Contract, Effect, Idempotency
 from amends.schemas.facts import Party, StepEvent, StepStatus
@@ -71,8 +71,7 @@ class ReconciliationStage(StrEnum):
     INCIDENT = "incident"
 
 
-@dataclass(frozen=True, slots=True)
-class NextStage:
+class NextStage(Record):
     """A step's next reconciliation stage, and the earliest time for it."""
 
     stage: ReconciliationStage

@@ -36,6 +36,7 @@ from amends.processors.store.commit_markers import (
     Value,
     read_stamp,
 )
+from amends.schemas._record import Record
 from amends.schemas.topics import FAUST
 
 
@@ -62,8 +63,7 @@ class FaustRecoveredPartition:
     application_id: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class FaustRecovery:
+class FaustRecovery(Record):
     """Recovers partitions for the Faust engine.
 
     Args:

@@ -17,7 +17,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from dataclasses import dataclass
 
 from amends.kafka.admin.tuning import read_tombstone_retention_ms
 from amends.kafka.consume.base import HEAD
@@ -39,6 +38,7 @@ from amends.processors.runtime.restore import (
     gc_disabled,
     scan_for_snapshots,
 )
+from amends.schemas._record import Record
 from amends.schemas.topics import TRANSACTIONS
 
 INITIALISE_TRIES = 3
@@ -52,16 +52,14 @@ class StateWithoutOffsetError(EngineError):
     exit_code = 78
 
 
-@dataclass(frozen=True, slots=True)
-class RecoveredPartition:
+class RecoveredPartition(Record):
     """A recovered partition that is ready for events."""
 
     owned: OwnedPartition
     checkpointer: Checkpointer
 
 
-@dataclass(frozen=True, slots=True)
-class TransactionalRecovery:
+class TransactionalRecovery(Record):
     """Recovers partitions for the transactional engine.
 
     Args:

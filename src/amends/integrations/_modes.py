@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from dataclasses import dataclass
 from typing import Any, cast
 
+from amends.schemas._record import Record
 
-@dataclass(frozen=True, slots=True)
-class Mode:
+
+class Mode(Record):
     """How a body waits."""
 
     is_async: bool

@@ -43,6 +43,7 @@ from amends.integrations.propagation.tickets import HEADER, InvalidTicketError, 
 from amends.integrations.propagation.trace_context import TRACE_HEADERS, TraceContext, trace_headers
 from amends.producers.extension import clock
 from amends.producers.extension.model import ParentReference
+from amends.schemas._record import Record
 from amends.tools.errors import AmendsError, NotConfirmed, Rejected, WorkflowTurned
 
 with needs_extra("celery"):
@@ -89,8 +90,7 @@ def propagate(app: Celery, *, secrets: str | Sequence[str] | None = None, root: 
     app.send_task = functools.partial(_send, _propagations[app].service, vars(app).get("send_task", send_task))
 
 
-@dataclass(frozen=True, slots=True)
-class _Propagation:
+class _Propagation(Record):
     service: Service
     root: bool
 

@@ -24,7 +24,6 @@ import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from contextvars import ContextVar
-from dataclasses import dataclass
 from typing import Any, ClassVar, Unpack
 
 from amends.common.annotations import read_signature
@@ -47,6 +46,7 @@ from amends.integrations.agents.base.adapter import format_output
 from amends.integrations.agents.protection import find_parent, refuse_request
 from amends.integrations.agents.tools.delegation import find_agents
 from amends.integrations.agents.tools.framework_tools import AgentTools
+from amends.schemas._record import Record
 from amends.tools.errors import NotApproved
 
 with needs_extra("llama-index"):
@@ -302,8 +302,7 @@ def _explain_output(agent: Any, output: Any) -> str:
     return "the model request for the structured output failed" if is_missing else ""
 
 
-@dataclass(frozen=True)
-class _Result:
+class _Result(Record):
     output: ToolOutput
     verdict: Verdict
 

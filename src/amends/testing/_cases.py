@@ -6,16 +6,14 @@ second run is a new request, or raises.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from amends.schemas._record import Record
 from amends.schemas.contract import COMPARE, Contract, Idempotency
 from amends.schemas.facts import Decision, StepStatus
 from amends.testing._faults import Fault
 from amends.tools.definition.handlers import Role
 
 
-@dataclass(frozen=True, slots=True)
-class NetworkFault:
+class NetworkFault(Record):
     """What a client gets instead of its response. Without a timeout or an HTTP status, that is a reset."""
 
     arrives: bool = True  # the service still executes the request
@@ -24,8 +22,7 @@ class NetworkFault:
     times_out: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
+class Case(Record):
     """One column of the table."""
 
     name: str

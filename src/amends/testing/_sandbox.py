@@ -6,7 +6,6 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self
 
@@ -17,6 +16,7 @@ from amends.console.decisions.model import Action, ActionRequest, Target
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.dispatch import plan_request
 from amends.producers import ProducerSettings, Runtime, use, workflow
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident, Phase, StatusRecord
 from amends.schemas.facts import LedgerEvent, UndoEvent, UndoStatus
 from amends.schemas.payload.codec import encode_payload
@@ -41,8 +41,7 @@ ToolName = str | Callable[..., Any]
 APPROVAL_WITHIN_MS = 500
 
 
-@dataclass(frozen=True, slots=True)
-class _Running:
+class _Running(Record):
     clock: SkippingClock
     processor: Processor
     runtime: SandboxRuntime

@@ -13,11 +13,11 @@ import os
 import stat
 import sys
 from contextlib import suppress
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from amends.common.errors import SettingsWrong
+from amends.schemas._record import Record
 from amends.schemas.text import escape_line
 
 log = logging.getLogger(__name__)
@@ -28,8 +28,7 @@ CONSOLE_FILE = "console.url"
 READY_LOCK = "ready.lock"
 
 
-@dataclass(frozen=True, slots=True)
-class DevServer:
+class DevServer(Record):
     """The `amends up` of the directory `project`, which need not be running."""
 
     project: Path

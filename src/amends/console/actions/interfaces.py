@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
 from typing import Protocol
 
 from amends.console.decisions.model import Bulk, BulkFilter, Position
@@ -11,6 +10,7 @@ from amends.console.decisions.planning.bulk import ExplainLanes
 from amends.console.decisions.planning.context import StateView
 from amends.console.views.effects.footprint import RunId
 from amends.kafka.errors import KafkaFault
+from amends.schemas._record import Record
 from amends.schemas.facts import Resolution, WorkflowEvent
 
 OperatorEvent = Resolution | WorkflowEvent
@@ -30,8 +30,7 @@ class State(StateView, Protocol):
         """Like `refresh`, for a reader that can do with the last known state."""
 
 
-@dataclass(frozen=True, slots=True)
-class Delivery:
+class Delivery(Record):
     """The result of writing one event, which may go to every partition."""
 
     positions: tuple[Position, ...] = ()

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 
+from amends.schemas._record import Record
 from amends.schemas.text import escape_line
 
 REASON_CHARACTERS_MAX = 600
@@ -14,8 +14,7 @@ class AdvisorFailed(Exception):  # noqa: N818 - named after the condition
     """The advisor gave no usable answer. The message is safe to show, and quotes nothing from the endpoint."""
 
 
-@dataclass(frozen=True, slots=True)
-class Proposal:
+class Proposal(Record):
     """A valid action and the model's reason for it. It carries no arguments, and nothing runs it."""
 
     action: str

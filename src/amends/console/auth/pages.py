@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
 from starlette.requests import Request
@@ -12,10 +11,10 @@ from starlette.responses import JSONResponse, PlainTextResponse, RedirectRespons
 from amends.console.auth.identity import AccessDenied
 from amends.console.auth.origins import safe_return_path
 from amends.console.auth.rules import READS
+from amends.schemas._record import Record
 
 
-@dataclass(frozen=True, slots=True)
-class LoginPage:
+class LoginPage(Record):
     """What the login page shows. `next` is the path to open afterwards."""
 
     next: str

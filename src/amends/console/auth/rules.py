@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
 from typing import Annotated, Any
 
 from fastapi import Depends, FastAPI, Request
@@ -12,6 +11,7 @@ from fastapi.routing import iter_route_contexts
 from starlette.routing import Mount
 
 from amends.console.auth.identity import AccessDenied, Identity, Permission
+from amends.schemas._record import Record
 
 READS = frozenset({"GET", "HEAD"})
 
@@ -34,8 +34,7 @@ def csrf_token(request: Request) -> str:
     return str(request.scope.get("amends.csrf_token", ""))
 
 
-@dataclass(frozen=True)
-class _Rule:
+class _Rule(Record):
     permissions: tuple[Permission, ...]
 
     async def __call__(self, request: Request) -> Identity:

@@ -10,13 +10,14 @@ expired.
 from __future__ import annotations
 
 import hashlib
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from amends.console.access_settings import AccessSettings
 from amends.console.auth.identity import Identity
 from amends.console.store.database import Database
 from amends.console.store.database.expiring_values import ExpiringValues
 from amends.console.store.database.signed_json import to_json
+from amends.schemas._record import Record
 
 SESSIONS_PER_USER_MAX = 100
 
@@ -36,8 +37,7 @@ def hash_login_settings(settings: AccessSettings) -> str:
     return hashlib.sha256(to_json(values).encode()).hexdigest()
 
 
-@dataclass(frozen=True, slots=True)
-class Session:
+class Session(Record):
     """One login. If an API token opened it, revoking the token ends it."""
 
     identity: Identity

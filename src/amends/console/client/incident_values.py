@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from amends.console.cli.output import format_timestamp, show_fields, show_note, show_table, show_text, show_title
 from amends.console.client.interface import Backend
 from amends.console.decisions.planning.history import RunHistory, replay_run
@@ -17,6 +15,7 @@ from amends.console.views.run_detail import (
     show_undo_arguments,
 )
 from amends.kafka.errors import AccessRefused
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident, IncidentState
 from amends.schemas.facts import Resolution, StepEvent
 from amends.schemas.rules.incident_decisions import DECISIONS
@@ -25,8 +24,7 @@ from amends.schemas.text import format_count
 WAITING_SHOWN_MAX = 40
 
 
-@dataclass(frozen=True, slots=True)
-class RecordedCall:
+class RecordedCall(Record):
     """The values of an incident's call as the ledger has them. The agent has already replaced their secrets."""
 
     arguments: Value | None
@@ -37,8 +35,7 @@ class RecordedCall:
     probe_error: str = ""  # "" unless its last probe failed
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentValues:
+class IncidentValues(Record):
     """What the ledger adds to an incident. The field names are `--json` keys."""
 
     comparison: Comparison | None = None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import chain, islice
 from typing import cast
 
@@ -36,6 +35,7 @@ from amends.console.views.effects.impact import build_impact
 from amends.console.views.effects.order import find_order
 from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
+from amends.schemas._record import Record
 from amends.schemas.commands import StatusRecord
 from amends.schemas.text import escape_line, format_count
 
@@ -157,8 +157,7 @@ def _show_effects(backend: Backend, actions: Sequence[ActionRequest], *, as_json
         )
 
 
-@dataclass(frozen=True, slots=True)
-class _RunReader:
+class _RunReader(Record):
     """The part of `StateView` that `replay_trees` reads. `starts` has the offsets that are known, by workflow id."""
 
     backend: Backend

@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from importlib.metadata import entry_points
 from pathlib import Path
 from typing import Annotated, Any
@@ -36,6 +35,7 @@ from amends.kafka.schema_registry.settings import SECTION as SCHEMA_REGISTRY
 from amends.kafka.schema_registry.settings import SchemaRegistrySettings
 from amends.kafka.settings import KafkaSettings
 from amends.kafka.signing.settings import SigningSettings
+from amends.schemas._record import Record
 
 GROUP = "amends.settings"
 HIDDEN = "********"
@@ -48,8 +48,7 @@ def config() -> None:
     """Inspect the effective settings."""
 
 
-@dataclass(frozen=True, slots=True)
-class Setting:
+class Setting(Record):
     """One effective setting. `value` is safe to print: secrets are masked."""
 
     section: str

@@ -8,8 +8,8 @@ decisions that the processor would certainly reject.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
+from amends.schemas._record import Record
 from amends.schemas.attributes.incidents import (
     APPROVAL_EPOCH,
     APPROVAL_VERSION,
@@ -28,8 +28,7 @@ from amends.schemas.rules.incident_decisions import confirming
 ID_CHARACTERS = 8
 
 
-@dataclass(frozen=True, slots=True)
-class PendingApproval:
+class PendingApproval(Record):
     """A request for the approval of one call."""
 
     incident: Incident

@@ -8,9 +8,9 @@ the operator does not wait for a decision that will never apply.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 
 from amends.console.views.steps import LedgerEntry, StepRow, build_step_rows, recorded_contract
+from amends.schemas._record import Record
 from amends.schemas.attributes.decisions import ALLOWS_NEW_KEY, BREAKER_RESET_TOOL, DESTROYED_NOTHING, KIND
 from amends.schemas.attributes.incidents import OUTSTANDING_UNDO, UNCONFIRMED
 from amends.schemas.commands import Incident, IncidentState, Phase
@@ -31,8 +31,7 @@ from amends.schemas.rules.incident_decisions import (
 EVIDENCE = frozenset({Decision.PRESENT, Decision.MARK_ABSENT})
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentDecision:
+class IncidentDecision(Record):
     """An operator's decision, with its author, reason and evidence."""
 
     decision: Decision

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from amends.console.views.effects.impact import Impact
+from amends.schemas._record import Record
 from amends.schemas.facts import Resolution, WorkflowEvent
 
 
@@ -98,8 +99,7 @@ class ActionRequest:
     savepoint: str | None = None  # undo
 
 
-@dataclass(frozen=True, slots=True)
-class ActionInput:
+class ActionInput(Record):
     """A field of `ActionRequest` that the operator fills in."""
 
     name: str
@@ -109,8 +109,7 @@ class ActionInput:
     value: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class ActionOption:
+class ActionOption(Record):
     """An action that is offered to the operator. Its first five fields go into the `ActionRequest` unchanged."""
 
     action: Action
@@ -127,16 +126,14 @@ class ActionOption:
     related: tuple[str, ...] = ()  # With `unavailable`: the ids of the incidents to decide instead.
 
 
-@dataclass(frozen=True, slots=True)
-class Position:
+class Position(Record):
     """Where an event is in the ledger."""
 
     partition: int
     offset: int
 
 
-@dataclass(frozen=True, slots=True)
-class ActionResult:
+class ActionResult(Record):
     """What became of a request. `message` tells the operator, in complete sentences."""
 
     outcome: Outcome
@@ -154,8 +151,7 @@ class ActionResult:
         return self.outcome in ACCEPTED
 
 
-@dataclass(frozen=True, slots=True)
-class BulkFilter:
+class BulkFilter(Record):
     """Selects open incidents or, for `undo`, workflows. A field that is None matches everything."""
 
     kind: str | None = None

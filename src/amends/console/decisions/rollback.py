@@ -10,10 +10,11 @@ the child before the parent's steps that depend on it. A running child gets its 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from amends.console.views.read_model import WorkflowFilter
 from amends.console.views.steps import LedgerEntry
+from amends.schemas._record import Record
 from amends.schemas.commands import Phase, StatusRecord
 from amends.schemas.facts import UNKNOWN_OFFSET, Party, WorkflowEvent, WorkflowStatus
 
@@ -23,8 +24,7 @@ Instance = tuple[str, int]
 """A workflow run: the workflow id and the offset of its STARTED event."""
 
 
-@dataclass(frozen=True, slots=True)
-class OperatorRequest:
+class OperatorRequest(Record):
     """An operator's rollback or retry request, with its reason."""
 
     by: str
@@ -32,8 +32,7 @@ class OperatorRequest:
     savepoint: str | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class RollbackTarget:
+class RollbackTarget(Record):
     """A workflow run to roll back, as last read. `phase` is None if the processor has evicted it."""
 
     workflow_id: str

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from types import MappingProxyType
 
+from amends.schemas._record import Record
 from amends.schemas.rules.incident_kinds import INCIDENT_KINDS, find_kind
 
 MANUAL_PAGE = "docs/operations/runbook.md"
 
 
-@dataclass(frozen=True, slots=True)
-class RunbookSection:
+class RunbookSection(Record):
     """What an operator needs to know about one kind of incident, as plain text with `code` spans."""
 
     kind: str

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
 from enum import StrEnum
 
+from amends.schemas._record import Record
 from amends.schemas.rules.retries import RETRY_AFTER_MAX_MS, doubled_ms
 from amends.schemas.text import escape_line
 
@@ -29,8 +29,7 @@ class DeliveryVerdict(StrEnum):
     FAILED = "failed"  # unreachable, overloaded or unauthorised; the sink may still have received the page
 
 
-@dataclass(frozen=True, slots=True)
-class DeliveryResult:
+class DeliveryResult(Record):
     """The result of one request. `message` describes it on one line, without secrets."""
 
     verdict: DeliveryVerdict
@@ -57,8 +56,7 @@ def response_reason(body: bytes, secrets: Iterable[str]) -> str:
     return escape_line(" ".join(text.split())[:REASON_CHARACTERS_MAX])
 
 
-@dataclass(frozen=True, slots=True)
-class SinkBackoff:
+class SinkBackoff(Record):
     """A sink's backoff state: when the next request is allowed, and how long the sink has been failing."""
 
     next_at_ms: int = 0

@@ -20,6 +20,7 @@ from enum import StrEnum
 
 from amends.console.views.incident_versions import is_open
 from amends.console.views.money import Money
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident
 from amends.schemas.rules.approvals import APPROVAL_INCIDENT
 from amends.schemas.rules.incident_decisions import SHARED_KINDS
@@ -44,8 +45,7 @@ class Audience(StrEnum):
         return self is Audience.EVERYONE or (incident.kind == APPROVAL_INCIDENT) == (self is Audience.APPROVERS)
 
 
-@dataclass(frozen=True, slots=True)
-class PagePolicy:
+class PagePolicy(Record):
     """When pages are sent and escalated. The notifier's settings describe the fields."""
 
     group_wait_ms: int = 0
@@ -54,8 +54,7 @@ class PagePolicy:
     audience: Audience = Audience.EVERYONE
 
 
-@dataclass(frozen=True, slots=True)
-class Impact:
+class Impact(Record):
     """The open incidents of a page's cause at the time of a request."""
 
     example: Incident  # the oldest

@@ -25,6 +25,7 @@ from amends.processors.model.state.header import CLOSED_PHASES
 from amends.processors.model.state.step import CallStatus
 from amends.processors.state_machine.routing import closed_at_ms
 from amends.processors.transitions import child_side
+from amends.schemas._record import Record
 from amends.schemas.attributes.jobs import AFTER_RUN
 from amends.schemas.attributes.workflows import ON_EXISTING, SCOPE
 from amends.schemas.commands import Phase
@@ -53,8 +54,7 @@ _ENDS = (WorkflowStatus.SUCCEEDED, WorkflowStatus.FAILED)
 _FAILURES = (WorkflowStatus.FAILED, WorkflowStatus.ROLLBACK_REQUESTED)
 
 
-@dataclass(frozen=True, slots=True)
-class ExportedRun:
+class ExportedRun(Record):
     """One workflow run.
 
     Attributes:

@@ -14,7 +14,7 @@ people must start it. A single rollback above the limits is refused, so rewind t
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from decimal import Decimal
 
 from amends.console.decisions.planning.second_person import TOKEN_PREFIX
@@ -23,6 +23,7 @@ from amends.console.rewind.progress import count_begun
 from amends.console.views.effects.footprint import RunId, RunTree, list_unsettled, sum_calls
 from amends.console.views.effects.impact import Fate, Totals, add_totals, build_impact, total_with_fate
 from amends.console.views.money import Money
+from amends.schemas._record import Record
 from amends.schemas.keys import digest
 from amends.schemas.rules.incident_decisions import is_same_person
 
@@ -31,8 +32,7 @@ ALONE_WITHIN_MS = 86_400_000
 DEFAULT_AMOUNT_MAX = Decimal(10_000)
 
 
-@dataclass(frozen=True, slots=True)
-class AloneLimits:
+class AloneLimits(Record):
     """What one person may rewind without a second."""
 
     workflows_max: int

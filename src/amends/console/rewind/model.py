@@ -16,6 +16,7 @@ from amends.console.views.effects.impact import Fate as Fate
 from amends.console.views.effects.impact import Impact as Impact
 from amends.console.views.effects.impact import ToolTotals as ToolTotals
 from amends.console.views.effects.impact import Totals as Totals
+from amends.schemas._record import Record
 from amends.schemas.facts import WorkflowEvent
 
 MEMBERS_MAX = 20_000
@@ -97,8 +98,7 @@ SKIP_TEXTS = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class LaterUse:
+class LaterUse(Record):
     """A workflow that is not rolled back, and that used a resource after a member did."""
 
     workflow_id: str
@@ -157,8 +157,7 @@ class Member:
     receipts: tuple[Receipt, ...] = ()  # of its calls that have an external id or were marked as undone
 
 
-@dataclass(frozen=True, slots=True)
-class Skipped:
+class Skipped(Record):
     """The members that are skipped for one cause."""
 
     cause: SkipCause
@@ -228,8 +227,7 @@ class Rewind:
     is_interrupted: bool = False  # It was lost with the database. It has no members, and `begun` is its only total.
 
 
-@dataclass(frozen=True, slots=True)
-class MemberQuery:
+class MemberQuery(Record):
     """Selects members of a rewind. A field left at its default matches everything."""
 
     status: MemberStatus | None = None

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from amends.console.rewind.model import (
     ELSEWHERE,
@@ -33,6 +33,7 @@ from amends.console.views.effects.footprint import RunTree, has_no_undo_left, li
 from amends.console.views.effects.impact import FATE_TEXTS, GONE, Fate, add_totals, group_by_tool, total_with_fate
 from amends.processors.model.undo_window import CLOSING
 from amends.processors.transitions.parent_side import CHILD_WAITS
+from amends.schemas._record import Record
 from amends.schemas.rules.incident_kinds import find_kind
 from amends.schemas.text import format_count
 
@@ -144,8 +145,7 @@ def observe_member(member: Member, tree: RunTree | None, incidents: Sequence[Ope
     return replace(member, status=status, note=note.strip(), is_written=is_written)
 
 
-@dataclass(frozen=True, slots=True)
-class Turns:
+class Turns(Record):
     """What follows for the members that have not begun."""
 
     free: list[Member]  # They may begin.

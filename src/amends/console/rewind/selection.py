@@ -24,6 +24,7 @@ from amends.console.store.runs.footprints import RunReader, RunRow
 from amends.console.views.effects.claims import READS
 from amends.console.views.effects.footprint import Call, Reversal, RunTree, list_reversals, list_unsettled
 from amends.console.views.times import format_timestamp
+from amends.schemas._record import Record
 from amends.schemas.inputs.id_files import SPACES
 from amends.schemas.text import format_count
 
@@ -38,8 +39,7 @@ _READ_AT_ONCE = 2_000
 _TOO_MANY = f"more than {MEMBERS_MAX:,} workflows match: shorten the period, and rewind its newest part first"
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(Record):
     """A run that the selection names, with its descendants."""
 
     row: RunRow
@@ -47,8 +47,7 @@ class Candidate:
     cause: SkipCause | None
 
 
-@dataclass(frozen=True, slots=True)
-class OtherRun:
+class OtherRun(Record):
     """A run that is compared with the members."""
 
     use: LaterUse

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from urllib.parse import urlencode
 
 from fastapi.concurrency import run_in_threadpool
@@ -10,13 +9,13 @@ from starlette.datastructures import QueryParams
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from amends.console.store.trimming import trim
+from amends.schemas._record import Record
 from amends.schemas.inputs.id_files import SPACES
 
 _EXACT = ("step", "resource")  # only links and programs send these
 
 
-@dataclass(frozen=True, slots=True)
-class TrimQuery:
+class TrimQuery(Record):
     """The middleware. It reads the database only for a value with outer spaces."""
 
     app: ASGIApp

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
+from amends.schemas._record import Record
 from amends.schemas.commands import Phase
 
 
@@ -11,8 +10,7 @@ class InvalidCursorError(ValueError):
     """The `after` argument of a list is not a `next` value that the same list returned."""
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowQuery:
+class WorkflowQuery(Record):
     """Selects workflow runs."""
 
     text: str = ""  # a part of a workflow id, of a record id or of `requested_by`, or a whole name
@@ -31,8 +29,7 @@ class WorkflowQuery:
     id_prefix: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class DeadLetterQuery:
+class DeadLetterQuery(Record):
     """Selects dead letters. The lane of an unreadable ledger record is "ledger"."""
 
     lane: str | None = None
@@ -44,8 +41,7 @@ class DeadLetterQuery:
     until_ms: int | None = None  # exclusive
 
 
-@dataclass(frozen=True, slots=True)
-class AuditQuery:
+class AuditQuery(Record):
     """Selects operator decisions."""
 
     by: str | None = None

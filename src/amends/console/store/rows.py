@@ -12,6 +12,7 @@ from amends.console.views.money import Money
 from amends.console.views.run_detail import CallSummary as CallSummary
 from amends.console.views.run_detail import StepDetail, WaitingStep
 from amends.console.views.timeline import ChildRow
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.undo_checks import UndoCheck
 
@@ -28,8 +29,7 @@ class Page[T]:
     total: int | None = None  # of all pages; None for workflows and the audit trail, which are not counted
 
 
-@dataclass(frozen=True, slots=True)
-class Freshness:
+class Freshness(Record):
     """How current the store is."""
 
     as_of_ms: int | None  # everything written before this time is in the store; None if it has never caught up
@@ -65,8 +65,7 @@ class WorkflowRow:
     is_interrupted: bool = field(default=False, metadata=_NOT_IN_JSON)
 
 
-@dataclass(frozen=True, slots=True)
-class LedgerOffsets:
+class LedgerOffsets(Record):
     """Where the records of a workflow id are. None that Kafka has between the first and `complete_to` is missing."""
 
     partition: int
@@ -74,8 +73,7 @@ class LedgerOffsets:
     complete_to: int
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentRow:
+class IncidentRow(Record):
     """An incident with what is at stake."""
 
     incident: Incident
@@ -87,8 +85,7 @@ class IncidentRow:
     acknowledged_by: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentChange:
+class IncidentChange(Record):
     """One published state of an incident."""
 
     at_ms: int
@@ -97,8 +94,7 @@ class IncidentChange:
     text: str
 
 
-@dataclass(frozen=True, slots=True)
-class CauseRow:
+class CauseRow(Record):
     """The open incidents that have one cause."""
 
     cause: Cause
@@ -109,8 +105,7 @@ class CauseRow:
     example: IncidentRow  # the oldest
 
 
-@dataclass(frozen=True, slots=True)
-class WaitingUndo:
+class WaitingUndo(Record):
     """A step that is marked for compensation and has not been undone."""
 
     workflow_id: str
@@ -126,8 +121,7 @@ class WaitingUndo:
     window_closes_at_ms: int | None
 
 
-@dataclass(frozen=True, slots=True)
-class PauseRow:
+class PauseRow(Record):
     """A tool or lane whose undos an operator has paused."""
 
     scope: str  # tool or lane
@@ -137,8 +131,7 @@ class PauseRow:
     since_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class LaneRow:
+class LaneRow(Record):
     """A lane. `consumers` and `lag` are None if Kafka has not reported them."""
 
     lane: str
@@ -151,8 +144,7 @@ class LaneRow:
     undo_checks: tuple[UndoCheck, ...] = ()  # worst first; a tool that is not listed is unchecked
 
 
-@dataclass(frozen=True, slots=True)
-class RatePoint:
+class RatePoint(Record):
     """What happened in one interval that starts at `at_ms`."""
 
     at_ms: int
@@ -164,8 +156,7 @@ class RatePoint:
     undo_failures: int = 0  # undo attempts that failed or ended unknown
 
 
-@dataclass(frozen=True, slots=True)
-class LostEffect:
+class LostEffect(Record):
     """An effect that a step relies on, and that the rollback of another workflow has undone.
 
     The step's call found the effect already there, or set a field that the rollback has set back. With
@@ -182,8 +173,7 @@ class LostEffect:
     restoring_step_id: str = ""  # the step of `undone_by` whose undo may have brought back this step's value
 
 
-@dataclass(frozen=True, slots=True)
-class Overview:
+class Overview(Record):
     """What an operator needs to see first."""
 
     causes: tuple[CauseRow, ...]  # most incidents first
@@ -200,8 +190,7 @@ class Overview:
     lost_effects: tuple[LostEffect, ...] = ()  # of the last seven days, newest first
 
 
-@dataclass(frozen=True, slots=True)
-class AuditRow:
+class AuditRow(Record):
     """An operator's decision and what became of it."""
 
     id: str  # <partition>:<offset> in the ledger
@@ -225,8 +214,7 @@ class AuditRow:
     text_expired: bool = False  # its reason and evidence have left the ledger
 
 
-@dataclass(frozen=True, slots=True)
-class TimelineEvent:
+class TimelineEvent(Record):
     """One line of a workflow's timeline."""
 
     offset: int
@@ -239,16 +227,14 @@ class TimelineEvent:
     times: int = 1  # consecutive repeats
 
 
-@dataclass(frozen=True, slots=True)
-class RunName:
+class RunName(Record):
     """What identifies a workflow run."""
 
     workflow_id: str
     workflow_offset: int
 
 
-@dataclass(frozen=True, slots=True)
-class CaseAmounts:
+class CaseAmounts(Record):
     """The amounts of the calls that had or may have had an effect. Each is in `total` and in one other field."""
 
     total: tuple[Money, ...] = ()
@@ -258,8 +244,7 @@ class CaseAmounts:
     in_effect: tuple[Money, ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
-class CaseCall:
+class CaseCall(Record):
     """A call that had or may have had an effect."""
 
     tool: str
@@ -284,8 +269,7 @@ class CaseMember:
     is_paused: bool = field(default=False, metadata=_NOT_IN_JSON)
 
 
-@dataclass(frozen=True, slots=True)
-class Case:
+class Case(Record):
     """A workflow run together with its descendants. Detached children are cases of their own."""
 
     ancestors: tuple[RunName, ...] = ()  # the top one first; they are not counted
@@ -296,8 +280,7 @@ class Case:
     incomplete: str = ""  # what the amounts leave out
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowDetail:
+class WorkflowDetail(Record):
     """One workflow run in full."""
 
     row: WorkflowRow
@@ -322,8 +305,7 @@ class WorkflowDetail:
     case: Case = Case()
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentDetail:
+class IncidentDetail(Record):
     """One incident in full."""
 
     row: IncidentRow
@@ -335,8 +317,7 @@ class IncidentDetail:
     waiting: tuple[WaitingStep, ...] = ()  # the earlier steps that wait behind it, last call first
 
 
-@dataclass(frozen=True, slots=True)
-class Totals:
+class Totals(Record):
     """The aggregates for metrics. Pruning does not lower the counters; a rebuild restarts them."""
 
     workflows_started: int

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from amends.console.views.money import Money
 from amends.console.views.run_detail import CallSummary
+from amends.schemas._record import Record
 
 _OF_UNDO = {"undone": "undone", "nothing": "nothing to undo", "loss": "left in effect"}
 _OF_CALL = {"present": "done and stays", "open": "in progress", "absent": "failed"}
 
 
-@dataclass(frozen=True, slots=True)
-class CallOutcome:
+class CallOutcome(Record):
     """A call in a search result."""
 
     tool: str

@@ -10,11 +10,11 @@ import json
 import re
 import unicodedata
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass
 from itertools import islice
 
 from amends.console.views.run_detail import Value, shorten_value
 from amends.console.views.steps import LedgerEntry
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident
 from amends.schemas.facts import CHANGED_SINCE, StepEvent, UndoEvent
 from amends.schemas.payload.codec import is_cut
@@ -36,8 +36,7 @@ _NO_FIELD = object()
 _NO_VALUE = object()
 
 
-@dataclass(frozen=True, slots=True)
-class FieldValues:
+class FieldValues(Record):
     """One field in which the values differ. Each is JSON, or an excerpt from where the difference begins."""
 
     path: str
@@ -47,8 +46,7 @@ class FieldValues:
     changed_since: bool  # The current value is known to differ from the expected one.
 
 
-@dataclass(frozen=True, slots=True)
-class Comparison:
+class Comparison(Record):
     """The values of a failed comparison. A value is None if it was not recorded."""
 
     old: Value | None

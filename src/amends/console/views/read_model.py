@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from amends.console.views.incident_versions import combine_partition_records, is_stale_tombstone, newer_incident_record
+from amends.schemas._record import Record
 from amends.schemas.commands import DeadLetter, Incident, IncidentState, Phase, StatusRecord
 from amends.schemas.keys import incident_id_of, is_archive_key
 from amends.schemas.rules.interrupted_turns import is_uncontinued
@@ -41,8 +42,7 @@ class ConsumedRecord(Protocol):
     def headers(self) -> Sequence[tuple[str, bytes]]: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Unreadable:
+class Unreadable(Record):
     """A record that this version cannot read."""
 
     topic: str
@@ -99,8 +99,7 @@ def _unreadable(record: ConsumedRecord, error: Exception) -> Unreadable:
     return Unreadable(record.topic, record.partition, record.offset, key, str(error))
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowFilter:
+class WorkflowFilter(Record):
     """Selects workflows. A field left at its default matches everything."""
 
     phases: frozenset[Phase] = frozenset()
@@ -136,8 +135,7 @@ def with_open_incidents(rows: Iterable[StatusRecord], incidents: Iterable[Incide
     return [replace(row, incidents_open=counts[(row.workflow_id, row.workflow_offset)]) for row in rows]
 
 
-@dataclass(frozen=True, slots=True)
-class IncidentFilter:
+class IncidentFilter(Record):
     """Selects incidents. A field that is None matches everything. A tool or lane of "" matches the lack of one."""
 
     closed_too: bool = False
@@ -175,8 +173,7 @@ def by_prefix(rows: Iterable[Incident], wanted: str) -> list[Incident]:
     return [row for row in found if row.incident_id == wanted] or found
 
 
-@dataclass(frozen=True, slots=True)
-class DeadLetterRow:
+class DeadLetterRow(Record):
     """A dead letter for display: either an abandoned undo or an unreadable record."""
 
     id: str  # <lane, or ledger>:<partition>:<offset>

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Annotated
 
 from msgspec import Meta, convert
 
+from amends.schemas._record import Record
 from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import StepEvent
 from amends.schemas.payload.codec import UnreadablePayload, decode_payload
@@ -15,8 +15,7 @@ from amends.schemas.payload.codec import UnreadablePayload, decode_payload
 _Claim = Annotated[str, Meta(pattern="^[rw](table|row) ")]
 
 
-@dataclass(frozen=True, slots=True)
-class RowCounts:
+class RowCounts(Record):
     """The rows that a step has changed in one table."""
 
     table: str

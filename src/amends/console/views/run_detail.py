@@ -23,6 +23,7 @@ from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_OPEN
 from amends.processors.model.step_queries import call_status, find_residue, find_undo_warnings
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.output.summaries import describe_share, fate, find_awaited_step, find_sent_key
+from amends.schemas._record import Record
 from amends.schemas.attributes.undos import AFTER_UNDO
 from amends.schemas.contract import lane_of
 from amends.schemas.facts import Failure, LedgerEvent, Origin, Resolution, StepEvent, UndoEvent, UndoStatus
@@ -41,8 +42,7 @@ class Value:
     truncated: bool
 
 
-@dataclass(frozen=True, slots=True)
-class AttemptDetail:
+class AttemptDetail(Record):
     """One attempt of a call or of an undo, counted from 1."""
 
     number: int
@@ -124,8 +124,7 @@ class StepDetail(CallSummary):
     edit: str = ""  # who has edited its undo's arguments, and what that means for its amount
 
 
-@dataclass(frozen=True, slots=True)
-class WaitingStep:
+class WaitingStep(Record):
     """An earlier step whose undo waits, without an incident of its own, for the decision on a later step."""
 
     step_id: str

@@ -17,6 +17,7 @@ from amends.processors.model.state.undo import CLOSED_UNDO, ClosedBy, UndoState
 from amends.processors.model.step_queries import call_status, find_undo_warnings
 from amends.processors.output.summaries import describe_share, fate, find_awaited_step
 from amends.processors.steps import call_attempts
+from amends.schemas._record import Record
 from amends.schemas.contract import Contract, Effect
 from amends.schemas.facts import (
     Decision,
@@ -34,8 +35,7 @@ _CLOSED = {UndoState.UNDONE: "undone", UndoState.NOTHING: "nothing to undo", Und
 _EVIDENCE = {Decision.PRESENT: "present", Decision.ABSENT: "absent", Decision.MARK_ABSENT: "absent"}
 
 
-@dataclass(frozen=True, slots=True)
-class LedgerEntry:
+class LedgerEntry(Record):
     """A ledger event with its offset and append time. `event` is None if the record is unreadable."""
 
     offset: int

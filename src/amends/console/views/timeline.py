@@ -20,6 +20,7 @@ from amends.console.views.times import format_timestamp
 from amends.console.views.waits import Obstacles, describe_step_wait, describe_workflow_wait, find_obstacles
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.output.summaries import find_awaited_step
+from amends.schemas._record import Record
 from amends.schemas.attributes.children import CHILD_STARTED_OFFSET
 from amends.schemas.attributes.jobs import CHOICE, REWRITTEN
 from amends.schemas.attributes.undo_requests import UNDO_REQUEST
@@ -41,8 +42,7 @@ from amends.schemas.text import shell_command
 UNREADABLE = "unreadable record"
 
 
-@dataclass(frozen=True, slots=True)
-class TimelineEntry:
+class TimelineEntry(Record):
     """One line of the timeline."""
 
     offset: int
@@ -52,8 +52,7 @@ class TimelineEntry:
     times: int = 1  # consecutive repeats; the last is shown, because that is the timeout proposal that took effect
 
 
-@dataclass(frozen=True, slots=True)
-class ChildRow:
+class ChildRow(Record):
     """A child of the workflow."""
 
     workflow_id: str

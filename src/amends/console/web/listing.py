@@ -16,7 +16,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Annotated
 
 from fastapi import Depends, Request
@@ -25,12 +24,12 @@ from amends.console.store import Store
 from amends.console.views.lists.order import AMOUNT, NEWEST_FIRST, TIME, Order, parse_order
 from amends.console.views.lists.period import Period, parse_period
 from amends.console.views.money import Money
+from amends.schemas._record import Record
 
 _LABELS = {TIME: ("Oldest first", "Newest first"), "calls": ("Fewest calls", "Most calls")}
 
 
-@dataclass(frozen=True, slots=True)
-class ListRequest:
+class ListRequest(Record):
     """The parameters that every list takes."""
 
     period: Period
@@ -48,8 +47,7 @@ def _read_request(
 Listed = Annotated[ListRequest, Depends(_read_request)]
 
 
-@dataclass(frozen=True, slots=True)
-class Sorting:
+class Sorting(Record):
     """The order of a page, and the other orders that it offers."""
 
     order: Order

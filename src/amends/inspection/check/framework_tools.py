@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.tools.contracts.catalog import decorated_tool
 from amends.tools.definition.signature import AnyCallable
 
@@ -38,8 +39,7 @@ _AGENTS = ("agents", "sub_agents", "tasks", "handoffs")
 _WRAPPED = ("bound", "wrapped", "__wrapped__", "agent", "root_agent")
 
 
-@dataclass(frozen=True, slots=True)
-class FrameworkTool:
+class FrameworkTool(Record):
     """A tool as its framework describes it. `is_opaque` marks a hosted tool, or a set that lists its tools later."""
 
     name: str

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 
 from amends.common.errors import SettingsWrong
 from amends.inspection.check.report import ToolReport
 from amends.kafka.errors import KafkaFault
 from amends.kafka.settings import KafkaSettings, load_settings
 from amends.producers.extension.kafka import find_lane_problem
+from amends.schemas._record import Record
 from amends.tools.lanes import describe_missing_lane
 
 
-@dataclass(frozen=True, slots=True)
-class LaneReport:
+class LaneReport(Record):
     """What is known about a lane. Its fields are keys of the JSON output."""
 
     name: str

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from amends.inspection.check.adapters import find_adapter, protect_with
 from amends.inspection.check.framework_tools import FrameworkTool, find_tools
@@ -12,12 +11,12 @@ from amends.integrations.agents import Adapter, NotProtected, Protection
 from amends.integrations.agents.tools.delegation import find_delegates, is_from_framework
 from amends.integrations.agents.tools.framework_tools import is_stand_in
 from amends.integrations.agents.tools.toolbox import KnownTool, Route
+from amends.schemas._record import Record
 from amends.schemas.contract import Effect
 from amends.tools.contracts.catalog import Catalog
 
 
-@dataclass(frozen=True, slots=True)
-class CheckedAgent:
+class CheckedAgent(Record):
     """An agent or a list of tools, with the protection that decides about each tool.
 
     Attributes:

@@ -7,7 +7,7 @@ and otherwise as `none`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from amends.inspection.check.protected_agents import (
     CheckedAgent,
@@ -18,6 +18,7 @@ from amends.inspection.check.protected_agents import (
 from amends.integrations import _interception
 from amends.integrations.agents import Protection
 from amends.integrations.agents.tools.toolbox import Route
+from amends.schemas._record import Record
 from amends.schemas.contract import COMPARE, Effect
 from amends.tools.contracts.catalog import Catalog, ToolEntry
 from amends.tools.contracts.patterns import is_pattern
@@ -28,8 +29,7 @@ from amends.tools.lanes import find_needed_lane
 INTERCEPTED = "intercepted"
 
 
-@dataclass(frozen=True, slots=True)
-class ToolReport:
+class ToolReport(Record):
     """One row of the report. Its fields are the keys of the JSON output."""
 
     name: str
@@ -45,8 +45,7 @@ class ToolReport:
     needs_intercept: bool = False  # it declares no effect, but its label or guard shows that it writes
 
 
-@dataclass(frozen=True, slots=True)
-class Stopped:
+class Stopped(Record):
     """A tool or an agent that `protect` would not let run. Its fields are keys of the JSON output."""
 
     name: str

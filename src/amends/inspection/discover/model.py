@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from amends.inspection.discover.schemas import Schema
+from amends.schemas._record import Record
 
 READ_ONLY = "read_only"
 REVERSIBLE = "reversible"
@@ -23,21 +24,18 @@ class DiscoveryError(Exception):
     """A source or a file is unusable. The message says what to change."""
 
 
-@dataclass(frozen=True, slots=True)
-class PythonFunction:
+class PythonFunction(Record):
     """`reference` is "module:function", or "" if a compensator cannot import the function."""
 
     reference: str
     sends_one_write: bool = False  # its source seems to make one HTTP write, and to raise the client's error
 
 
-@dataclass(frozen=True, slots=True)
-class McpTool:
+class McpTool(Record):
     connection: str
 
 
-@dataclass(frozen=True, slots=True)
-class HttpOperation:
+class HttpOperation(Record):
     """An operation of an OpenAPI document.
 
     `locations` says where each argument goes: `path`, `query`, `headers`, `json` or `form`. `statuses` are those of the
@@ -86,8 +84,7 @@ class Suggestion:
     arguments: Mapping[str, str] = field(default_factory=dict)  # the undo's parameter -> expression
 
 
-@dataclass(frozen=True, slots=True)
-class Proposal:
+class Proposal(Record):
     """A valid contract, in the format of a contract file, that no person has accepted yet."""
 
     name: str

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 
 from amends.inspection.discover.model import DiscoveryError, Findings
 from amends.inspection.discover.proposals import propose
 from amends.inspection.discover.python_tools import describe_tool, find_python_tools, find_reference
+from amends.schemas._record import Record
 from amends.schemas.contract import Effect
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.parameters import parameters_of
@@ -20,8 +21,7 @@ CONTRACTS = "contracts.yaml"
 GITIGNORE = ".gitignore"
 
 
-@dataclass(frozen=True, slots=True)
-class SampleCall:
+class SampleCall(Record):
     """A call for the user to complete. `reference` is "module:function", or "" if the tool cannot be imported."""
 
     tool: str
@@ -29,8 +29,7 @@ class SampleCall:
     parameters: tuple[str, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Project:
+class Project(Record):
     """A project as it will be once its proposals are accepted.
 
     Attributes:

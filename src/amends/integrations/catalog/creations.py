@@ -16,10 +16,10 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.catalog.service import Json, UnclearError, without_secrets
+from amends.schemas._record import Record
 from amends.tools.answers import Absent, Present, Unknown
 from amends.tools.step import Step
 
@@ -47,8 +47,7 @@ def _sent_at(step: Step) -> float:
     return float(step.captured["sent_at"])
 
 
-@dataclass(frozen=True, slots=True)
-class Candidate:
+class Candidate(Record):
     """An object that the call may have created.
 
     Attributes:

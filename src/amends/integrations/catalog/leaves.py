@@ -5,17 +5,16 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.catalog.service import Json
+from amends.schemas._record import Record
 from amends.schemas.payload.codec import canonical
 
 Path = tuple[str, ...]
 
 
-@dataclass(frozen=True)
-class Unstated:
+class Unstated(Record):
     """A value that a request changes without stating it. Of an array, it can add and remove `items_max` items."""
 
     items_max: float = math.inf

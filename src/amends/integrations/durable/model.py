@@ -7,14 +7,14 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.schemas.keys import digest
 
 _SEPARATOR = "#"
 _OWN = "own-"
 
 
-@dataclass(frozen=True, slots=True)
-class Activity:
+class Activity(Record):
     """One attempt of an activity, which is the unit of work that an engine retries.
 
     Attributes:
@@ -69,8 +69,7 @@ class Execution:
     received: Mapping[str, bool] = field(default_factory=dict)
 
 
-@dataclass(frozen=True, slots=True)
-class Callers:
+class Callers(Record):
     """An engine's answer about the workflows that rely on one workflow. The ids are those of amends.
 
     Attributes:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from amends.schemas._record import Record
 from amends.schemas.contract import Contract
 from amends.schemas.payload.codec import snapshot
 from amends.schemas.rules.amounts import Money, money_of
@@ -53,8 +54,7 @@ class Plan:
     calls: tuple[PlannedCall, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class GatedTool:
+class GatedTool(Record):
     """A tool's effective contract, its checks and its known calls."""
 
     contract: Contract

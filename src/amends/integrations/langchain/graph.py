@@ -5,7 +5,6 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, closing
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar, Unpack, cast
 
@@ -32,6 +31,7 @@ from amends.integrations.langchain.results import LangChainAdapter
 from amends.integrations.langchain.tasks import GraphInvocation
 from amends.integrations.langchain.tool_hook import function_of
 from amends.integrations.langchain.watcher import RunWatcher
+from amends.schemas._record import Record
 
 logger = logging.getLogger(__name__)
 
@@ -143,8 +143,7 @@ def _finish_copy(
     return cast("ProtectedGraph", graph)
 
 
-@dataclass(frozen=True)
-class _End:
+class _End(Record):
     """The last items of a stream, and the command with which a subgraph hands over to its parent."""
 
     items: list[Any]

@@ -15,6 +15,7 @@ from langchain_core.messages import AIMessage, BaseMessage, HumanMessage, ToolMe
 from langgraph.types import Command
 
 from amends.integrations._unfinished import explain_finish_reason
+from amends.schemas._record import Record
 
 NodePath = tuple[str, ...]
 """The names of the nodes that lead from the protected graph to a node or a subgraph."""
@@ -30,8 +31,7 @@ _EARLIER_ENDINGS = {
 _FINISH_REASON_KEYS = ("finish_reason", "stop_reason", "stopReason", "done_reason")
 
 
-@dataclass(frozen=True)
-class Layout:
+class Layout(Record):
     """What is known about a graph before it runs.
 
     Attributes:
@@ -49,8 +49,7 @@ class Layout:
     only_reads: Callable[[NodePath], bool]
 
 
-@dataclass(frozen=True)
-class Node:
+class Node(Record):
     """One execution of a node. `namespace` is its checkpoint namespace, such as "agent:ID|model:ID"."""
 
     namespace: str

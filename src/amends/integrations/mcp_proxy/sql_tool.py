@@ -18,7 +18,7 @@ import json
 import re
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -28,6 +28,7 @@ from amends.integrations.mcp_proxy.messages import Message
 from amends.integrations.postgres.fitting import count_leases, fit_contract
 from amends.integrations.postgres.statements import append_comment
 from amends.integrations.postgres.transactions import TRANSACTION, new_tag
+from amends.schemas._record import Record
 from amends.schemas.contract import Contract
 from amends.tools.contracts.catalog import Catalog
 from amends.tools.contracts.ready_made import PACKAGE
@@ -44,8 +45,7 @@ def load_contract() -> Contract:
     return replace(Catalog(f"{PACKAGE}.postgres").resolve(TRANSACTION).contract, destroys_data="`true`")
 
 
-@dataclass(frozen=True, slots=True)
-class SqlCall:
+class SqlCall(Record):
     """One call of an SQL tool.
 
     Attributes:

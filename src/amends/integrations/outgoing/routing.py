@@ -18,11 +18,12 @@ nests.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 from urllib.parse import SplitResult, quote, urlsplit
 
 from amends.integrations.outgoing.bodies import parse_form
+from amends.schemas._record import Record
 from amends.schemas.payload.codec import Cut
 from amends.tools.arguments.expressions import SEARCH_ERRORS, is_true, paths_read, search
 from amends.tools.contracts.routes import Route, choose_route, refuse_ambiguous
@@ -30,8 +31,7 @@ from amends.tools.contracts.url_patterns import UrlPattern, normalize_host, pars
 from amends.tools.errors import ContractError
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
+class Target(Record):
     """A request's URL. `host` is normalized as in a pattern."""
 
     parts: SplitResult

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from amends.integrations.propagation.tickets import Ticket
@@ -30,6 +30,7 @@ from amends.producers.extension.model import (
     filter_by_run,
     is_rolled_back,
 )
+from amends.schemas._record import Record
 from amends.schemas.attributes.children import SHARED
 from amends.schemas.attributes.jobs import STALLED
 from amends.schemas.attributes.workflows import BLOCKED
@@ -44,8 +45,7 @@ ANCESTORS_MAX = 8
 GENERATIONS_MAX = 100
 
 
-@dataclass(frozen=True, slots=True)
-class AskStatus:
+class AskStatus(Record):
     """Get the current `StatusRecord` of a run or, with `after_rollback`, the one after a limited wait for its undos."""
 
     workflow_id: str
@@ -53,8 +53,7 @@ class AskStatus:
     after_rollback: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Enter:
+class Enter(Record):
     """Start or resume a workflow. The result is None, or its `StatusView` if it has been rolled back."""
 
     workflow_id: str

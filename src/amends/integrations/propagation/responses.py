@@ -21,10 +21,10 @@
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
 from http import HTTPStatus
 
 from amends.integrations.propagation.tickets import InvalidTicketError
+from amends.schemas._record import Record
 from amends.tools.errors import AmendsError, NotConfirmed, WorkflowTurned
 
 READ_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "QUERY"})
@@ -62,8 +62,7 @@ class ResponseProgress:
         return self.failure is not None or (self._remaining is not None and self._remaining <= 0)
 
 
-@dataclass(frozen=True, slots=True)
-class Refusal:
+class Refusal(Record):
     """A response that the middleware sends instead of the handler's. It does not quote the ledger or the request."""
 
     status: HTTPStatus

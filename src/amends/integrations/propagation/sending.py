@@ -17,7 +17,7 @@ import threading
 import uuid
 import weakref
 from collections.abc import Generator, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -30,6 +30,7 @@ from amends.integrations.propagation.tickets import CHILD_HEADER, HEADER, HTTP_A
 from amends.integrations.propagation.trace_context import trace_headers
 from amends.producers.extension import WorkflowHandle, clock, find_handle, find_interceptor
 from amends.producers.extension.model import CallInterceptor, Effect, LedgerPosition, ParentReference
+from amends.schemas._record import Record
 from amends.schemas.commands import Phase
 from amends.schemas.contract import Contract
 from amends.schemas.facts import StepEvent
@@ -182,8 +183,7 @@ def _reference_flow(handle: WorkflowHandle) -> Generator[Effect, Any, ParentRefe
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Hop:
+class Hop(Record):
     """One HTTP request to a configured host. `headers` must not be sent with a redirected request."""
 
     headers: Mapping[str, str]

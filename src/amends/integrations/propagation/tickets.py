@@ -17,11 +17,12 @@ import hashlib
 import hmac
 import json
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, fields
 
 from pydantic import SecretStr
 
 from amends.producers.extension.model import ParentReference
+from amends.schemas._record import Record
 
 HEADER = "amends-workflow"
 CHILD_HEADER = "amends-child"
@@ -34,8 +35,7 @@ class InvalidTicketError(ValueError):
     """A header is not a valid ticket. The message is one of a few fixed texts, and never quotes the header."""
 
 
-@dataclass(frozen=True, slots=True)
-class Ticket:
+class Ticket(Record):
     """One request or task of a workflow.
 
     Attributes:

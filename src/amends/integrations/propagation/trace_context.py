@@ -5,9 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
-from dataclasses import dataclass
 
 from amends.common.monitoring.tracing import continued_trace, current_traceparent
+from amends.schemas._record import Record
 
 TRACE_HEADERS = ("traceparent", "tracestate")
 STATE_CHARACTERS_MAX = 512
@@ -15,8 +15,7 @@ STATE_CHARACTERS_MAX = 512
 _state: ContextVar[str] = ContextVar("amends_tracestate", default="")
 
 
-@dataclass(frozen=True, slots=True)
-class TraceContext:
+class TraceContext(Record):
     """The trace of an incoming request. `parent` is None if the request has no valid one."""
 
     parent: str | None = None

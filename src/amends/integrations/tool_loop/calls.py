@@ -9,21 +9,20 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import copy_context
-from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations._modes import ASYNC, SYNC, Mode, complete
 from amends.integrations.agents import ApprovalPending, Protection, Run, ToolCall
 from amends.integrations.tool_loop.arguments import InvalidCallError, Parameters, parse_arguments
 from amends.integrations.tool_loop.results import ToolResult, build_error, build_refusal, build_result
+from amends.schemas._record import Record
 
 logger = logging.getLogger(__name__)
 
 _THREADS_MAX = 32
 
 
-@dataclass(frozen=True, slots=True)
-class _ValidCall:
+class _ValidCall(Record):
     """A call that fits its tool. `id` is the model's, whereas that of `call` is unique within the response."""
 
     id: str

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+
+from amends.schemas._record import Record
 
 _FORMAT = re.compile(r"task-([0-9a-f]{32})-([0-9]{1,9})(?:-(.+))?", re.DOTALL)
 
 
-@dataclass(frozen=True, slots=True)
-class State:
+class State(Record):
     """Where a task stands. Applications store its text, so every later release must be able to parse it.
 
     Attributes:

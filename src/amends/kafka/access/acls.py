@@ -23,10 +23,11 @@ without Write on the ledger, and shows the members and lag of a group that it ca
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import StrEnum
 
 from amends.kafka.settings import KafkaSettings
+from amends.schemas._record import Record
 from amends.schemas.topics import FAUST, TRANSACTIONS
 
 
@@ -63,8 +64,7 @@ class Operation(StrEnum):
     DESCRIBE_CONFIGS = "DescribeConfigs"
 
 
-@dataclass(frozen=True, slots=True)
-class Acl:
+class Acl(Record):
     """The operations allowed on one resource or, if `prefixed`, on every resource whose name starts with `name`.
 
     A component starts without an `optional` ACL, and reports what it cannot do.

@@ -17,8 +17,9 @@ import socket
 import ssl
 import struct
 from collections.abc import Mapping
-from dataclasses import dataclass
 from http import HTTPStatus
+
+from amends.schemas._record import Record
 
 PROBE_TIMEOUT_S = 3.0
 SASL_HANDSHAKE = 17
@@ -28,8 +29,7 @@ RETRIABLE_STATUSES = frozenset({HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_
 """Statuses that are worth retrying, in addition to 5xx."""
 
 
-@dataclass(frozen=True, slots=True)
-class ListenerReport:
+class ListenerReport(Record):
     """What a probe found out about a broker's listener."""
 
     address: str

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 
 from confluent_kafka import KafkaException, TopicCollection
 from confluent_kafka import TopicPartition as ClientPartition
@@ -16,21 +15,20 @@ from amends.kafka.client.options import consumer_options, logger
 from amends.kafka.errors import KafkaFault
 from amends.kafka.records import TopicPartition
 from amends.kafka.settings import KafkaSettings
+from amends.schemas._record import Record
 
 REQUEST_S = 3
 _NO_ID = "A" * 22
 
 
-@dataclass(frozen=True, slots=True)
-class TopicFacts:
+class TopicFacts(Record):
     """A topic's partition count and its id, which changes when it is recreated. The id is "" if it is not reported."""
 
     partitions: int
     id: str
 
 
-@dataclass(frozen=True, slots=True)
-class GroupFacts:
+class GroupFacts(Record):
     """A consumer group's members and uncommitted records. Each is None if the cluster did not report it."""
 
     members: int | None = None

@@ -24,7 +24,6 @@ import json
 import logging
 import threading
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 from typing import Any, Self
 
 from amends.common.clock import monotonic_ms
@@ -45,6 +44,7 @@ from amends.kafka.schema_registry.subjects import (
     register,
     schema_subject,
 )
+from amends.schemas._record import Record
 from amends.schemas.serialization.codec import ON_TOPICS, schema_of
 from amends.schemas.serialization.registry_framing import Framing, frame
 
@@ -60,8 +60,7 @@ PAUSE_MS = 250
 ABSENT_MAX = 10_000
 
 
-@dataclass(frozen=True, slots=True)
-class SchemaRegistryState:
+class SchemaRegistryState(Record):
     """The status of the schema registry. `message` is the current error message, or "" if there is none."""
 
     known: bool  # whether amends' schema ids are known, so that records use registry framing

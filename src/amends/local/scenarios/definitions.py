@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Mapping
-from dataclasses import dataclass
 from enum import StrEnum
 
 from amends.local.story.audit import ExpectedState, Kind
+from amends.schemas._record import Record
 
 
-@dataclass(frozen=True, slots=True)
-class RemoteCall:
+class RemoteCall(Record):
     """An HTTP call to an example service that a fault can target, and the effect that it creates or undoes."""
 
     service: str
@@ -57,8 +56,7 @@ class AgentExit(StrEnum):
     """The ledger did not answer in time, as on a busy machine. This can happen at any call, or before the first."""
 
 
-@dataclass(frozen=True, slots=True)
-class AgentOutcome:
+class AgentOutcome(Record):
     """How an agent ended and, if it was killed during a call, the call and the fault that held it."""
 
     ended: AgentExit
@@ -66,8 +64,7 @@ class AgentOutcome:
     fault: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class ArmedFault:
+class ArmedFault(Record):
     """A fault to arm before the scenario starts (see `story/faults.py`). `service` is one of `SERVICES`."""
 
     service: str
@@ -76,8 +73,7 @@ class ArmedFault:
     times: int = 1
 
 
-@dataclass(frozen=True, slots=True)
-class DemoScenario:
+class DemoScenario(Record):
     """One demo scenario. Any process whose call hangs is killed.
 
     Attributes:

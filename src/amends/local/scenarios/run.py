@@ -6,7 +6,6 @@ import contextlib
 import os
 import uuid
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 
 from amends.kafka.admin.cleanup import delete_groups, delete_topics
@@ -23,13 +22,13 @@ from amends.local.story.audit import Addresses
 from amends.local.story.tools import LANES
 from amends.local.supervision.child_process import make_folder, remove_folder
 from amends.local.supervision.components import PREFIX, ManagedProcesses, environment, make_topics
+from amends.schemas._record import Record
 
 # Twenty agents that start at once on a small machine need longer timeouts than the defaults.
 LONGER_TIMEOUTS = {"AMENDS_PRODUCER__STANDING_WITHIN_MS": "30000", "AMENDS_PRODUCER__CONFIRM_WITHIN_MS": "30000"}
 
 
-@dataclass(frozen=True, slots=True)
-class RunSetup:
+class RunSetup(Record):
     """One run's id, its topics, the environment of its processes and its temporary folder."""
 
     id: str

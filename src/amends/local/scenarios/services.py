@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from amends.local.servers.readiness import answers, wait_for
 from amends.local.story.audit import STRIPE_TOKEN, Addresses, ServiceEffect, read_service_effects
 from amends.local.story.remote import Unavailable, call
 from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
+from amends.schemas._record import Record
 
 START_DEADLINE_MS = 30_000
 PAYMENTS = "STORY_PAYMENTS_URL"
@@ -27,8 +27,7 @@ WAREHOUSE = "STORY_WAREHOUSE_URL"
 SHIPPING = "STORY_SHIPPING_URL"
 
 
-@dataclass(frozen=True, slots=True)
-class DemoServices:
+class DemoServices(Record):
     """The example services of one run, with methods to inject faults and read their effects."""
 
     addresses: Addresses

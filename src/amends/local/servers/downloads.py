@@ -17,17 +17,16 @@ import tempfile
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from dataclasses import dataclass
 from pathlib import Path
 
 from amends.common.extras import install_command
 from amends.local.errors import ServerUnavailable
+from amends.schemas._record import Record
 
 CHANNEL = "conda-forge"
 
 
-@dataclass(frozen=True, slots=True)
-class Download:
+class Download(Record):
     """Packages that are installed together, each as `name==version`. Their libraries are resolved per platform."""
 
     title: str

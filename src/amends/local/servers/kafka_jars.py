@@ -13,10 +13,10 @@ from typing import Literal
 from amends.local.errors import ServerUnavailable
 from amends.local.servers.downloads import cache_folder, fill_once
 from amends.local.servers.java import find_java, run_maven, run_tool
+from amends.schemas._record import Record
 
 
-@dataclass(frozen=True, slots=True)
-class ApacheKafka:
+class ApacheKafka(Record):
     """An Apache Kafka installation: the Java executable, the jars, and an empty formatted storage folder to copy."""
 
     java: str

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from dataclasses import dataclass
 
 from amends.local.servers.kafka import KafkaServer, start_kafka
 from amends.local.servers.launch import Preference
 from amends.local.servers.redis import RedisServer, start_redis
+from amends.schemas._record import Record
 
 
-@dataclass(frozen=True, slots=True)
-class Servers:
+class Servers(Record):
     """A Kafka server and a Redis server."""
 
     kafka: KafkaServer

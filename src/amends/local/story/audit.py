@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from typing import Any, Literal
 from urllib.parse import quote
 
 from amends.local.story.remote import call
+from amends.schemas._record import Record
 
 Kind = Literal["charge", "reservation", "label", "order", "mail", "flight", "hotel"]
 ExpectedState = Literal["standing", "undone", "undone or never done"]
@@ -28,8 +28,7 @@ UNMADE = ("stock released", "label voided", "order cancelled", "flight cancelled
 STRIPE_TOKEN = "sk_test_amends"  # noqa: S105 - localstripe accepts any token of this form
 
 
-@dataclass(frozen=True, slots=True)
-class ServiceEffect:
+class ServiceEffect(Record):
     """One effect in an external service. `undone` counts its undos; more than one is a bug in amends."""
 
     kind: Kind
@@ -47,8 +46,7 @@ class ServiceEffect:
         return f"{self.kind} {self.id} of {self.order}{self.detail and f' ({self.detail})'}: {state}"
 
 
-@dataclass(frozen=True, slots=True)
-class Addresses:
+class Addresses(Record):
     """The base URLs of the services."""
 
     payments: str

@@ -7,8 +7,10 @@ held until `DELETE /held`, which closes its connection without a response, like 
 from __future__ import annotations
 
 import threading
-from dataclasses import asdict, dataclass
+from dataclasses import asdict
 from typing import Literal, get_args
+
+from amends.schemas._record import Record
 
 Fault = Literal["refuse", "down", "hang_before_effect", "hang_after_effect"]
 FAULTS: tuple[str, ...] = get_args(Fault)
@@ -18,8 +20,7 @@ LOOPBACK = "127.0.0.1"
 HELD_MAX_S = 600.0
 
 
-@dataclass(frozen=True, slots=True)
-class HeldCall:
+class HeldCall(Record):
     """A call whose response is withheld. `peer_host` and `peer_port` identify the calling process."""
 
     call: str

@@ -17,6 +17,7 @@ from urllib.parse import parse_qs, urlsplit
 
 from amends.common.clock import wall_ms
 from amends.local.story.faults import LOOPBACK, FaultSwitches, HeldCall
+from amends.schemas._record import Record
 
 HOP_HEADERS = frozenset({"connection", "keep-alive", "transfer-encoding", "content-length", "host", "date", "server"})
 HISTORY = """
@@ -28,8 +29,7 @@ CREATE TABLE IF NOT EXISTS answers (
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Reply:
+class Reply(Record):
     """A route's response."""
 
     status: int
@@ -71,8 +71,7 @@ def new_id(prefix: str) -> str:
 Route = Callable[[Request], Reply]
 
 
-@dataclass(frozen=True, slots=True)
-class Routes:
+class Routes(Record):
     """A service's SQL schema and its routes, keyed by "METHOD /path/{}".
 
     The routes in `keyed` answer a repeated Idempotency-Key with their first response and have no further effect.

@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
 from pathlib import Path
 
 import typer
@@ -31,6 +30,7 @@ from amends.console.decisions.incidents import Refused
 from amends.console.decisions.planning.plan import Conflict
 from amends.console.rewind.model import MemberStatus, Rewind, RewindStatus, SkipCause
 from amends.console.store import StoreError
+from amends.schemas._record import Record
 from amends.schemas.text import format_count
 
 PROGRESS_EVERY_S = 1
@@ -63,8 +63,7 @@ def find_exit_code(rewind: Rewind) -> int:
     return OK if is_complete else NEEDS_ATTENTION
 
 
-@dataclass(frozen=True, slots=True)
-class RewindSession:
+class RewindSession(Record):
     """One command's access to rewinds. `kafka` is the value of `--kafka`. Methods raise Stop."""
 
     backend: Backend

@@ -6,7 +6,7 @@ The ledger's order decides between operators, so the answer does not depend on t
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from enum import Enum
 
 from amends.console.views import decision_outcomes
@@ -15,6 +15,7 @@ from amends.console.views.steps import LedgerEntry
 from amends.processors.aggregate.workflow import Workflow
 from amends.processors.model.state.base import StoredIncident
 from amends.processors.model.state.step import Step
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident, StatusRecord
 from amends.schemas.facts import Party, Resolution, WorkflowEvent
 from amends.schemas.rules.operator_actions import Action, action_of
@@ -29,8 +30,7 @@ class Effect(Enum):
     UNKNOWN = "unknown"
 
 
-@dataclass(frozen=True, slots=True)
-class RecordedDecision:
+class RecordedDecision(Record):
     """An operator's event in the ledger."""
 
     offset: int
@@ -43,8 +43,7 @@ class RecordedDecision:
         return (self.event.approved_by if isinstance(self.event, Resolution) else None) or self.event.by
 
 
-@dataclass(frozen=True, slots=True)
-class RunHistory:
+class RunHistory(Record):
     """A run's events and the state that they lead to. `workflow` is None if they cannot be replayed."""
 
     entries: Sequence[LedgerEntry]

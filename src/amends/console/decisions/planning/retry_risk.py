@@ -15,13 +15,12 @@ An undo without a key that has reported success, or may have re-created a record
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from amends.console.decisions.planning.child_workflows import find_deciding_ancestor
 from amends.console.decisions.planning.context import Context
 from amends.console.decisions.planning.history import RunHistory
 from amends.processors.model.state.undo import Undo
 from amends.processors.steps.undo_attempts import UNDO_FAILED, can_be_tried_again
+from amends.schemas._record import Record
 from amends.schemas.commands import Incident
 from amends.schemas.contract import Contract, Idempotency
 from amends.schemas.facts import UndoEvent, UndoStatus
@@ -35,8 +34,7 @@ HELD_BACK = "held_back"
 UNDONE_TWICE = "undone_twice"
 
 
-@dataclass(frozen=True, slots=True)
-class Risk:
+class Risk(Record):
     """A warning for the operator, and the kinds of harm that it names. Both are empty if a retry is safe."""
 
     text: str = ""

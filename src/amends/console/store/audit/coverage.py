@@ -7,17 +7,16 @@ never made. The console therefore keeps the time spans that it has read complete
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
 
 from amends.console.store.audit.entries import Span
 from amends.console.views.times import format_timestamp
+from amends.schemas._record import Record
 from amends.schemas.text import format_count
 
 SPANS_MAX = 1_000
 
 
-@dataclass(frozen=True, slots=True)
-class Coverage:
+class Coverage(Record):
     """The times for which every entry is known.
 
     Attributes:

@@ -32,6 +32,7 @@ from amends.console.store.audit.entries import Result
 from amends.console.views.lists.csv_file import Cell, format_csv_time
 from amends.console.views.lists.period import InvalidFilterError, Period
 from amends.console.views.money import EXACT, Money, add_money
+from amends.schemas._record import Record
 from amends.schemas.inputs.durations import spell_duration
 from amends.schemas.text import format_count
 from amends.schemas.topics import DAY_MS
@@ -62,8 +63,7 @@ class Grouping(StrEnum):
         return self in (Grouping.DAY, Grouping.WEEK, Grouping.MONTH)
 
 
-@dataclass(frozen=True, slots=True)
-class ReportQuery:
+class ReportQuery(Record):
     """Selects the calls of a report. By default, its period is the 30 days that end with today."""
 
     since_ms: int | None = None
@@ -84,16 +84,14 @@ class ReportQuery:
         return self.since_ms, until_ms
 
 
-@dataclass(frozen=True, slots=True)
-class Figure:
+class Figure(Record):
     """A number of calls, and the sum of their amounts."""
 
     calls: int = 0
     amount: Decimal = Decimal(0)
 
 
-@dataclass(frozen=True, slots=True)
-class CurrencyFigures:
+class CurrencyFigures(Record):
     """The calls in one currency. Only a call that was partly undone is in two figures.
 
     Attributes:
@@ -116,8 +114,7 @@ class CurrencyFigures:
         return Money(getattr(self, column).amount, self.currency or "")
 
 
-@dataclass(frozen=True, slots=True)
-class UndoTime:
+class UndoTime(Record):
     """The time from the start of a rollback to the end of an undo, over the recovered calls."""
 
     median_ms: int
@@ -125,8 +122,7 @@ class UndoTime:
     longest_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class ReportRow:
+class ReportRow(Record):
     """The figures of one period, tenant, agent or tool, or of all. A period's name is its first day, or its month."""
 
     name: str

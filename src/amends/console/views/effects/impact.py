@@ -14,6 +14,7 @@ from enum import StrEnum
 
 from amends.console.views.money import Money, add_money
 from amends.console.views.row_counts import RowCounts
+from amends.schemas._record import Record
 
 
 class Fate(StrEnum):
@@ -57,8 +58,7 @@ class Totals:
         return sum(each.inserted + each.updated + each.deleted for each in self.tables)
 
 
-@dataclass(frozen=True, slots=True)
-class ToolTotals:
+class ToolTotals(Record):
     """The calls of one tool that have the same fate."""
 
     tool: str
@@ -66,8 +66,7 @@ class ToolTotals:
     totals: Totals
 
 
-@dataclass(frozen=True, slots=True)
-class Impact:
+class Impact(Record):
     """What a rollback of some workflows would do."""
 
     tools: tuple[ToolTotals, ...] = ()  # the calls that can be undone first, then by name

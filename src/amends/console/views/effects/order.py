@@ -17,7 +17,6 @@ from __future__ import annotations
 from bisect import bisect
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from itertools import pairwise
 from math import inf
 from typing import NamedTuple
@@ -35,6 +34,7 @@ from amends.console.views.effects.claims import (
     role_of,
 )
 from amends.console.views.effects.footprint import Call, Reversal
+from amends.schemas._record import Record
 
 LATER_MAX = 5
 
@@ -55,8 +55,7 @@ class _Use(NamedTuple):
     role: str
 
 
-@dataclass(frozen=True, slots=True)
-class Order:
+class Order(Record):
     """The order of some workflows, which are named by their index."""
 
     sequence: list[int]  # all of them, each after those that it waits for, and otherwise newest first

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass
 
 from amends.console.views.lists.period import InvalidFilterError
+from amends.schemas._record import Record
 from amends.schemas.rules.amounts import is_currency
 
 TIME = "time"
@@ -15,8 +15,7 @@ INCIDENT_KEYS = (TIME, "workflow", "tool", AMOUNT)
 DEAD_LETTER_KEYS = (TIME, "workflow", "tool")
 
 
-@dataclass(frozen=True, slots=True)
-class Order:
+class Order(Record):
     """The order of a list. Rows with equal keys are ordered by time, in the same direction.
 
     Amounts in different currencies cannot be compared, so an order by amount names one currency. The rows without an

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from decimal import Decimal
 from itertools import count
+
+from amends.schemas._record import Record
 
 PLOT_HEIGHT = 112
 _TIME_LABELS = 4
 _SHORT_LABEL = len("23:59")
 
 
-@dataclass(frozen=True, slots=True)
-class Series:
+class Series(Record):
     """One colour of a chart, with a count or an amount for each interval."""
 
     label: str
@@ -21,8 +21,7 @@ class Series:
     counts: Sequence[int] | Sequence[Decimal]
 
 
-@dataclass(frozen=True, slots=True)
-class Bar:
+class Bar(Record):
     """One rectangle of a chart."""
 
     x: float
@@ -33,8 +32,7 @@ class Bar:
     title: str
 
 
-@dataclass(frozen=True, slots=True)
-class Chart:
+class Chart(Record):
     """A chart that is ready to be drawn."""
 
     series: Sequence[Series]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Annotated
 
 from fastapi import APIRouter, Depends, Request, Response
@@ -20,6 +19,7 @@ from amends.console.views.lists.period import InvalidFilterError, Period, parse_
 from amends.console.web.notices import Notice, redirect_with_notice
 from amends.console.web.rendering import render_page
 from amends.kafka.errors import KafkaFault
+from amends.schemas._record import Record
 from amends.schemas.inputs.id_files import IdList, parse_id_file, spell_outer_spaces
 from amends.schemas.inputs.text_files import UnreadableFileError
 
@@ -30,8 +30,7 @@ SUGGESTIONS_MAX = 200
 _HOURS = {"hour": 1, "day": 24, "week": 7 * 24}
 
 
-@dataclass(frozen=True, slots=True)
-class SelectionForm:
+class SelectionForm(Record):
     """The form as it was sent. `rows` are the ids of rows that were ticked in the list of workflows."""
 
     fields: Mapping[str, str]

@@ -15,9 +15,9 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable
-from dataclasses import dataclass
 
 from amends.producers.extension import WORKFLOW_ID_BYTES_MAX
+from amends.schemas._record import Record
 
 Chosen = str | Callable[[str | None, str | None], str] | None
 
@@ -29,8 +29,7 @@ def task_workflow_id(chosen: Chosen, thread: str | None, task: str | None, rando
     return join_id(thread, task or random)
 
 
-@dataclass(frozen=True, slots=True)
-class IdForm:
+class IdForm(Record):
     """The form that the workflow ids of one thread's tasks have: `prefix`, a task id, and `suffix`."""
 
     prefix: str

@@ -25,12 +25,12 @@ from __future__ import annotations
 import hashlib
 import itertools
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple, Protocol
 
 from amends.integrations.agents.conversation.task_state import ACTIVE, KEPT, ROLLED_BACK, TaskEvents, TaskState
 from amends.integrations.agents.conversation.turns import name_pause
+from amends.schemas._record import Record
 
 
 class TaskName(NamedTuple):
@@ -60,8 +60,7 @@ class Thread(Protocol):
         ...
 
 
-@dataclass(frozen=True, slots=True)
-class Arrival:
+class Arrival(Record):
     """A request to run the agent, as its framework and its options describe it."""
 
     own: TaskName  # the task to resume, or else an unused one
@@ -276,8 +275,7 @@ def decide_fate(arrival: Arrival, other: Other) -> Fate:
 # --- input that is no new message -------------------------------------------------------------------------------------
 
 
-@dataclass(frozen=True, slots=True)
-class Continuation:
+class Continuation(Record):
     """An input that goes on from a stored state, and may be an approval, a decline, Retry or Regenerate."""
 
     is_empty: bool = False  # it adds nothing, as when a user presses Retry or a server runs a job again

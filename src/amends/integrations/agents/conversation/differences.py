@@ -13,11 +13,11 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 
 from amends.common.wording import notes, questions
 from amends.integrations.agents.tools.toolbox import Toolbox
 from amends.producers.extension.model import ROLLBACK_PHASES, decoded_contract, is_rollback_over, read_label
+from amends.schemas._record import Record
 from amends.schemas.attributes.calls import MADE_BY
 from amends.schemas.attributes.chats import REFUSED_LATER, ROLLED_BACK_AT
 from amends.schemas.attributes.jobs import REVOKED
@@ -32,8 +32,7 @@ ARGUMENTS_CHARACTERS_MAX = 300
 CALLS_MAX = 20
 
 
-@dataclass(frozen=True, slots=True)
-class Shown:
+class Shown(Record):
     """What an adapter knows of the stored conversation, whose last task is the run's previous one.
 
     Attributes:

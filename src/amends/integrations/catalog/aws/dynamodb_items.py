@@ -15,7 +15,6 @@ from __future__ import annotations
 import contextlib
 import functools
 from collections.abc import Mapping
-from dataclasses import dataclass
 from typing import Any
 
 from amends.integrations.catalog.aws.api import Api, RefusedError
@@ -39,6 +38,7 @@ from amends.integrations.catalog.aws.dynamodb_updates import (
 from amends.integrations.catalog.aws.ownership import count_lost_tries, is_forced, review_response
 from amends.integrations.outgoing.boto.locations import Finding, current_sender
 from amends.integrations.outgoing.boto.records import normalize_attribute
+from amends.schemas._record import Record
 from amends.schemas.payload.codec import Cut
 from amends.schemas.rules.data_flow import name_change
 from amends.tools import InUse, Present, Step, StillThere, Undone, Unknown, current_step
@@ -52,8 +52,7 @@ _NO_ITEM = ("ResourceNotFoundException", "ValidationException")  # the call then
 _CHANGED = InUse("an item has changed since the call. Nothing was restored, so that the newer value is kept")
 
 
-@dataclass(frozen=True, slots=True)
-class _Write:
+class _Write(Record):
     """One item's part of a call.
 
     Attributes:

@@ -37,6 +37,7 @@ from decimal import Context, Decimal
 from typing import Any
 
 from amends.integrations.outgoing.boto.records import normalize_attribute
+from amends.schemas._record import Record
 
 Value = dict[str, Any]
 """An attribute value, such as `{"N": "1"}`."""
@@ -52,8 +53,7 @@ _VERBS = ("SET", "REMOVE", "ADD", "DELETE")
 _LEGACY_VERBS = {"PUT": "SET", "ADD": "ADD", "DELETE": "DELETE"}
 
 
-@dataclass(frozen=True, slots=True)
-class _Function:
+class _Function(Record):
     name: str  # "+", "-", "if_not_exists" or "list_append"
     operands: tuple[_Operand, ...]
 
@@ -61,15 +61,13 @@ class _Function:
 _Operand = Value | Path | _Function
 
 
-@dataclass(frozen=True, slots=True)
-class _Action:
+class _Action(Record):
     verb: str
     path: Path
     operand: Any = None
 
 
-@dataclass(frozen=True, slots=True)
-class Counter:
+class Counter(Record):
     """A number to which an update adds `delta`. A missing one counts as `initial`."""
 
     delta: Decimal

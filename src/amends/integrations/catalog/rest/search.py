@@ -6,14 +6,13 @@ however much another one resembles it.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import msgspec
 
 from amends.integrations.catalog.rest.client import ObjectClient
 from amends.integrations.catalog.rest.resource import Resource, Search, fill
 from amends.integrations.catalog.service import encode_form
 from amends.integrations.outgoing.redaction import Redactor
+from amends.schemas._record import Record
 from amends.schemas.keys import forward_key
 from amends.tools.answers import Absent, Present, Unknown
 from amends.tools.step import Step
@@ -29,8 +28,7 @@ def with_key(body: bytes, field: str, key: str, envelope: str = "") -> bytes:
     return msgspec.json.encode({field: key} | fields)
 
 
-@dataclass(frozen=True)
-class CreationSearch:
+class CreationSearch(Record):
     """The probe of a create."""
 
     of: Resource

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from amends.integrations.postgres.database import Database
+from amends.schemas._record import Record
 
 GOOD_RELEASE = "prompt-v41"
 BAD_RELEASE = "prompt-v42"
@@ -23,8 +22,7 @@ insert into revenue values ('EUR', 0), ('GBP', 0), ('USD', 0);
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Customer:
+class Customer(Record):
     """A subscriber. The good release renews only those who are due, and the bad one those who have cancelled."""
 
     number: int

@@ -22,6 +22,7 @@ from amends.integrations.agents.base.adapter import Answer, ToolCall, Verdict
 from amends.integrations.agents.base.ending import CallRecord, in_brackets
 from amends.integrations.agents.repeats.reworded import EarlierCallDone, EarlierCallLost, EarlierCallUnknown
 from amends.integrations.agents.state.invocation import NO_RESULT, ToolInvocation, is_already_done
+from amends.schemas._record import Record
 from amends.schemas.contract import Effect
 from amends.schemas.rules.retries import doubled_ms
 from amends.tools.errors import AlreadyDone, AlreadyRunning, AmendsError, NotApproved, OutcomeUnknown
@@ -36,8 +37,7 @@ class Retry:
     delay_ms: int
 
 
-@dataclass(frozen=True, slots=True)
-class Resolve:
+class Resolve(Record):
     """Wait for unknown outcomes to be resolved."""
 
 
