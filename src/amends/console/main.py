@@ -12,7 +12,8 @@ _NEEDS = ("typer", "rich")
 
 def main() -> None:
     """Run the CLI and exit with one of the codes in `cli/exit_codes.py`."""
-    gc.set_threshold(20_000)  # imports create no garbage, and collecting during them takes a tenth of a command's time
+    gc.disable()  # imports create no garbage; `cli.app.frame` enables the collector once the command is imported
+    gc.set_threshold(20_000)
     try:
         from amends.console.cli.app import run
     except ModuleNotFoundError as missing:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -48,6 +49,9 @@ def frame(
 
     Exit codes: 0 success, 1 failure, 2 invalid arguments or settings, 3 not found, 4 needs an operator.
     """
+    if not gc.isenabled():  # `main` has paused it
+        gc.freeze()  # collecting the imported modules at the exit would take a sixth of a short command's time
+        gc.enable()
 
 
 def run(arguments: Sequence[str]) -> int:

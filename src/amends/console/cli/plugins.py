@@ -46,18 +46,61 @@ OWN = {
 }
 
 SECTIONS = {
-    "Everyday commands for development": ("up", "check", "docs"),
-    "Everyday commands for production": ("topics", "serve", "doctor"),
-    "Everyday commands on call": ("incidents", "workflows", "contain", "rewind"),
-    "More for developers": ("demo", "init", "postgres", "discover", "mcp-proxy"),
-    "More for operators": (
-        *("approvals", "block", "unblock", "pause", "resume"),
-        *("dead-letters", "report", "audit", "ledger"),
-    ),
-    "More for a deployment": ("config", "tokens", "acls", "keys", "schemas"),
-    "To run one service alone": ("processor", "compensator", "console", "notifier", "gateway"),
+    "Everyday commands for development": {
+        "up": "Run amends locally, for development.",
+        "check": "Report which tools can be undone, probed and verified, and which would need an operator.",
+        "docs": "Print a page of the manual, or list its pages.",
+    },
+    "Everyday commands for production": {
+        "topics": "Create, check and tune the Kafka topics.",
+        "serve": "Run a processor, a compensator, the console and the notifier on your Kafka, for production.",
+        "doctor": "Check a deployment end to end, and say what to do about each problem.",
+    },
+    "Everyday commands on call": {
+        "incidents": "List, inspect and resolve incidents.",
+        "workflows": "Inspect workflows, roll them back, and retry their undos.",
+        "contain": "Roll back an agent's workflows, including successful ones.",
+        "rewind": "Take back the workflows of a period, including successful ones.",
+    },
+    "More for developers": {
+        "demo": "Watch amends undo the work of an agent killed mid-call.",
+        "init": "Write a starter for your agent: proposed contracts, a test of the undos, and a Compose file.",
+        "postgres": "Make the writes to the PostgreSQL databases in AMENDS_POSTGRES__URL undoable.",
+        "discover": "Propose contracts for tools.",
+        "mcp-proxy": "Stand in front of an MCP server, and record its tool calls so that they can be undone.",
+    },
+    "More for operators": {
+        "approvals": "List, approve and reject tool calls that need approval.",
+        "block": "Refuse an agent's new workflows.",
+        "unblock": "Lift the block that was made with the same options.",
+        "pause": "Hold back the undos of a tool or lane.",
+        "resume": "Let the undos of a paused tool or lane run again.",
+        "dead-letters": "Inspect, export and redrive given-up undos and unreadable records.",
+        "report": (
+            "Show the amounts recovered, lost and still at risk, and the time to undo, by default for the last 30 days."
+        ),
+        "audit": "List operators' decisions and whether they took effect, newest first.",
+        "ledger": "Read the events in the ledger.",
+    },
+    "More for a deployment": {
+        "config": "Inspect the effective settings.",
+        "tokens": "Create, list and revoke the console's API tokens.",
+        "acls": "Print the minimal Kafka ACLs for each component.",
+        "keys": "Manage the keys that sign operator decisions.",
+        "schemas": "Print and check the Avro schemas, and manage them in a schema registry.",
+    },
+    "To run one service alone": {
+        "processor": "Run a processor, which reads the ledger and sends undo commands.",
+        "compensator": "Run the undos, probes and re-sends of one or more lanes.",
+        "console": "Serve the web console and its JSON API.",
+        "notifier": "Page an operator once for each cause of incidents.",
+        "gateway": "Run the HTTP gateway for agents in other languages.",
+    },
 }
-"""The order of `amends --help`. The commands of other packages follow."""
+"""What `amends --help` lists, so that it need not import these commands. The commands of other packages follow.
+
+Each text is the first sentence of the command's own help, and a test keeps the two equal.
+"""
 
 _EXTRAS = {
     "compensator": "compensators",
@@ -136,11 +179,12 @@ class LazyCommandGroup(typer.core.TyperGroup):
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
         others = sorted(commands().keys() - {name for names in SECTIONS.values() for name in names})
-        for title, names in (SECTIONS | {"Other commands": others}).items():
-            if rows := [(name, found.short_help) for name in names if (found := self.get_command(ctx, name))]:
+        loaded = {name: self.get_command(ctx, name).short_help for name in others}
+        for title, summaries in (SECTIONS | {"Other commands": loaded}).items():
+            if summaries:
                 with formatter.section(title):
-                    formatter.write_dl(rows)
+                    formatter.write_dl(list(summaries.items()))
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
-        target = commands().get(cmd_name)
+        target = OWN.get(cmd_name) or commands().get(cmd_name)  # the latter reads every installed package's metadata
         return None if target is None else load_command(cmd_name, target)
