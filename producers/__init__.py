@@ -17,14 +17,14 @@ from amends.producers.recorder import RecordedStep, Recorder, recorder
 from amends.producers.reference import current_reference
 from amends.producers.run_id import current_run_id
 from amends.producers.standalone import use
-from amends.producers.undoing.client import receipt, receipt_async, undo, undo_async
-from amends.producers.undoing.receipts import Change, Receipt
 from amends.producers.workflow import workflow
 from amends.schemas._lazy_exports import install_lazy_exports
 from amends.tools.errors import AlreadyDone
 
 if TYPE_CHECKING:
     from amends.producers.settings import ProducerSettings
+    from amends.producers.undoing.client import receipt, receipt_async, undo, undo_async
+    from amends.producers.undoing.receipts import Change, Receipt
 
 __all__ = [
     "AlreadyDone",
@@ -60,4 +60,11 @@ __all__ = [
     "workflow",
 ]
 
-install_lazy_exports(__name__, {"amends.producers.settings": ("ProducerSettings",)})  # it needs pydantic
+install_lazy_exports(
+    __name__,
+    {
+        "amends.producers.settings": ("ProducerSettings",),  # it needs pydantic
+        "amends.producers.undoing.client": ("receipt", "receipt_async", "undo", "undo_async"),
+        "amends.producers.undoing.receipts": ("Change", "Receipt"),
+    },
+)

@@ -43,7 +43,7 @@ def test_import_amends_loads_no_feature_and_a_job_loads_no_framework():
 
 def test_the_default_runtime_loads_nothing_for_features_that_are_not_configured():
     unused = {"http.client", "http.server", "amends.kafka.schema_registry.cache", "amends.tools.contracts"}
-    unused |= {"amends.kafka.admin.topics", "cryptography", "fastavro", "yaml"}
+    unused |= {"amends.kafka.admin.topics", "amends.producers.undoing", "cryptography", "fastavro", "yaml"}
     assert loaded_by(f"{DECLARE}\nfrom amends.producers import default_runtime; default_runtime()") & unused == set()
 
 
