@@ -1,5 +1,8 @@
 """Warn at the first call on a lane if its undos would wait. Kafka is asked in the background, once for each lane.
 
+The usual answer, that the lane is served, comes from the brokers' list of groups. That list also omits the groups that
+the agent may not see, so before a warning the group's coordinator is asked, which takes a subprocess.
+
 A lane without a compensator is noticed only if the agent has the ACL `Describe` on that lane's consumer group.
 """
 
@@ -14,7 +17,7 @@ from collections.abc import Callable, Collection
 
 from amends.common.threads import join_within
 from amends.kafka.access.connection_check import ConnectionCheck
-from amends.kafka.admin.groups import describe_group
+from amends.kafka.admin.groups import describe_group, list_stable_groups
 from amends.kafka.settings import KafkaSettings
 from amends.schemas.contract import Contract
 from amends.tools.lanes import describe_missing_lane, describe_unserved_lane, find_needed_lane
@@ -23,6 +26,7 @@ logger = logging.getLogger(__name__)
 
 LANES_MAX = 32  # names may be generated at run time
 ASK_WITHIN_MS = 5_000
+LIST_WITHIN_S = 1.0
 GRACE_S = 10.0
 """How long a compensator that starts together with the agent, or is reloading, has to join its lane."""
 CLOSE_WITHIN_S = 2.0
@@ -36,10 +40,12 @@ def is_lane_served(kafka: KafkaSettings, lane: str, within_ms: int) -> bool:
 
 def find_lane_problem(kafka: KafkaSettings, lane: str, tools: Collection[str]) -> str | None:
     """Ask Kafka why undos on a lane would wait. `kafka.lanes` is not used. Raises KafkaFault."""
-    if is_lane_served(kafka, lane, ASK_WITHIN_MS):
+    connection = ConnectionCheck(kafka)
+    group = kafka.topics.lane_group(lane)
+    if group in list_stable_groups(connection.admin, LIST_WITHIN_S) or is_lane_served(kafka, lane, ASK_WITHIN_MS):
         return None
     start = kafka.topics.undo("")
-    topics = ConnectionCheck(kafka).topics(ASK_WITHIN_MS)
+    topics = connection.topics(ASK_WITHIN_MS)
     existing = sorted(name.removeprefix(start) for name in topics if name.startswith(start))
     if existing and lane not in existing:  # an agent's ACLs hide all lanes
         return describe_missing_lane(lane, tools, existing)

@@ -11,10 +11,11 @@ A lane exists if `AMENDS_KAFKA__LANES` lists it and its topics have been created
 | An agent's first call on a lane | A warning if Kafka reports no compensator. The call does not wait for this. |
 | The sandbox | A lane that is not among its `lanes` fails the test. |
 
-An agent asks Kafka once for each lane, from a short subprocess, so it need not list the lanes. It gives a starting
-compensator ten seconds, and waits up to two seconds for the answer when it exits. It reports nothing without the ACL
-`Describe` on the lane's group, outside enforce mode, or in an embedded or frozen interpreter. To skip the request, set
-the logger `amends.producers.execution.lane_watch` to ERROR. To reject the workflow instead, use a pre-flight gate.
+An agent asks Kafka once for each lane, so it need not list the lanes. If it sees no compensator, it asks again from a
+short subprocess. It gives a starting compensator ten seconds, and waits up to two seconds for the answer when it exits.
+It reports nothing without the ACL `Describe` on the lane's group, outside enforce mode, or in an embedded or frozen
+interpreter. To skip the request, set the logger `amends.producers.execution.lane_watch` to ERROR. To reject the
+workflow instead, use a pre-flight gate.
 """
 
 from __future__ import annotations

@@ -6,11 +6,13 @@ import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from confluent_kafka import KafkaError, KafkaException
+from confluent_kafka import ConsumerGroupState, KafkaError, KafkaException
+from confluent_kafka.admin import AdminClient
 
 from amends.kafka.access.acl_check import ACL_ERRORS, ACL_HINT, ENGINE_CHANGE_ACL_HINT, missing_acl_error
 from amends.kafka.access.acls import Operation
 from amends.kafka.admin.group_query import ask_coordinator
+from amends.kafka.client.green_threads import result_of
 from amends.kafka.consume.base import TRANSIENT_ERRORS
 from amends.kafka.errors import AccessRefused, KafkaFault, ReadTimedOut
 from amends.kafka.settings import KafkaSettings
@@ -58,6 +60,19 @@ def describe_group(settings: KafkaSettings, group: str, deadline_s: float = SEEN
         transient = cause.retriable() or cause.code() in TRANSIENT_ERRORS
         raise (ReadTimedOut if transient else KafkaFault)(f"{failed}: {cause.str()}") from error
     return GroupDescription(found["members"], found["assignor"], found["named"], frozenset(found["topics"]))
+
+
+def list_stable_groups(admin: AdminClient, deadline_s: float) -> set[str]:
+    """Return the groups that have members and are not rebalancing. This asks no coordinator, so it needs no subprocess.
+
+    It omits the groups that this client may not describe, and those of a broker that does not answer in time.
+    """
+    stable = ConsumerGroupState.STABLE
+    try:
+        listed = result_of(admin.list_consumer_groups(request_timeout=deadline_s, states={stable}), 2 * deadline_s)
+    except (KafkaException, TimeoutError):
+        return set()
+    return {group.group_id for group in listed.valid if group.state is stable}
 
 
 def find_static_member(settings: KafkaSettings, group: str, instance_id: str) -> str | None:
