@@ -75,7 +75,7 @@ def await_own_undo(run: RunContext, call: ToolCall) -> None:
     with suppress(AmendsError):  # the pass reports a contract that does not fit, and a step reports an outage
         maker = name_call(call.name, omit_secrets(call, run.toolbox.find(call)))
         if any(each.attributes.get(MADE_BY) == maker for each in root.earlier.list_put_off_calls()):
-            root.settle(lambda undone: undone.attributes.get(MADE_BY) != maker)
+            root.settle(lambda undone, is_overdue: is_overdue and undone.attributes.get(MADE_BY) != maker)
             if root.calls.stopped is not None:
                 run.calls.stop(root.calls.stopped)
 

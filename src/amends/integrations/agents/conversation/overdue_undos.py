@@ -1,7 +1,8 @@
-"""Decides whether a chat's call may go ahead while an earlier turn's undo or probe keeps failing. No I/O.
+"""Decides whether a chat's call may go ahead while an earlier turn's undo or probe has not finished. No I/O.
 
-A refund waits for its service to come back, and the user changes her address. That call waits only if it visibly
-depends on a call that is yet to be undone, or if that undo could revert it.
+A refund waits for its service to come back, and the user changes her address. If both tools declare `resources` and
+those differ, her call goes ahead at once. Otherwise it waits until the refund is overdue. From then on it waits only if
+it visibly depends on a call that is yet to be undone, or if that undo could revert it.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from amends.integrations.agents.conversation.task_calls import MAKER_RESULT
-from amends.producers.extension.model import decoded_contract, list_words
+from amends.producers.extension.model import ROLLBACK_PHASES, decoded_contract, list_words
 from amends.schemas.attributes.calls import ABANDONED, LABEL
 from amends.schemas.attributes.chats import ROLLED_BACK_AT
 from amends.schemas.commands import StatusRecord
@@ -23,23 +24,33 @@ from amends.schemas.rules.jobs import is_run_again
 from amends.schemas.rules.repeats import may_overlap
 from amends.tools.arguments.resource_keys import resource_digests
 
-MayPass = Callable[[StepEvent], bool]
-"""Says whether the next side effect is independent of a call whose undo is overdue."""
+MayPass = Callable[[StepEvent, bool], bool]
+"""Says whether the next side effect may pass a call's undo, given whether that is overdue."""
 
 
-def list_overdue(task: StatusRecord, calls: list[StepEvent], before_ms: int) -> list[StepEvent]:
-    """Return the calls that a task has yet to undo or resolve, if it has been at that since `before_ms`."""
-    if ROLLED_BACK_AT in task.attributes:
-        return calls if int(task.attributes[ROLLED_BACK_AT]) <= before_ms else []
+def may_pass_task(task: StatusRecord, calls: list[StepEvent], before_ms: int, may_pass: MayPass) -> bool:
+    """Return whether all that a task has yet to undo or resolve may be passed.
+
+    Args:
+        before_ms: The task is overdue if it has been at that since this time.
+    """
+    if not (pending := _list_pending(task, calls)):
+        return False
+    since_ms = int(task.attributes.get(ROLLED_BACK_AT, max(each.timestamp_ms for each in pending)))
+    return all(may_pass(each, since_ms <= before_ms) for each in pending)
+
+
+def _list_pending(task: StatusRecord, calls: list[StepEvent]) -> list[StepEvent]:
+    if ROLLED_BACK_AT in task.attributes or task.phase in ROLLBACK_PHASES:  # a sub-agent lacks that attribute
+        return calls
     abandoned = steps_in(task.attributes, ABANDONED)
     finished = (it for it in calls if it.status is StepStatus.SUCCEEDED and it.workflow_id == task.workflow_id)
     kept = {each.step_id for each in finished}.difference(abandoned)
-    unresolved = [each for each in calls if each.step_id not in kept]
-    return unresolved if all(each.timestamp_ms <= before_ms for each in unresolved) else []
+    return [each for each in calls if each.step_id not in kept]
 
 
-def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: StepEvent) -> bool:
-    """Return whether a call need not wait for the overdue undo of another task's call."""
+def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: StepEvent, is_overdue: bool) -> bool:
+    """Return whether a call need not wait for the undo of another task's call."""
     other = decoded_contract(undone.contract)
     if other is None or (other.undo is not None and contract.tool_name in other.undo.covers):
         return False
@@ -53,7 +64,7 @@ def may_pass_undo(contract: Contract, arguments: Mapping[str, Any], undone: Step
         return not may_overlap(undone.touches, touches) and words.isdisjoint(returned - given)
     if contract.effect in (Effect.NONE, Effect.UNCLASSIFIED):  # it may hand the work to other tools
         return False
-    if not words.isdisjoint(given | returned):
+    if not is_overdue or not words.isdisjoint(given | returned):
         return False
     if is_run_again(undone.tool_name):  # an undo of SQL compares its rows, and so overwrites nothing
         return True
