@@ -303,7 +303,7 @@ def kafka_runtime(kafka: KafkaSettings, settings: ProducerSettings | None = None
     chosen = settings or ProducerSettings()
     keyring = None if chosen.mode == "off" else load_keyring(kafka)
     runtime = Runtime(chosen, lambda: KafkaLedger(kafka, write_within_ms=chosen.write_within_ms, keyring=keyring))
-    runtime.starts = StartLimit(kafka.partitions)
+    runtime.starts = StartLimit(kafka.partitions, chosen.standing_within_ms)
     runtime.signed_approvals = keyring is not None
     runtime.retention_ms = kafka.ledger_retention_ms
     if chosen.mode == "enforce":

@@ -74,7 +74,7 @@ class Runtime:
         self._made: Ledger | None = None
         self._heartbeat_thread: HeartbeatThread | None = None
         self._attempts = itertools.count(1)
-        self.starts = StartLimit(self.starts.partitions)
+        self.starts = StartLimit(self.starts.partitions, self.starts.check_within_ms)
         if self._lane_watch is not None:
             self._lane_watch.after_fork()
         self.instance = f"{os.getpid()}-{secrets.token_hex(6)}"
@@ -127,6 +127,7 @@ class Runtime:
 
     def close(self) -> None:
         """Wait a limited time for pending writes, then stop the threads. Closing twice is harmless."""
+        self.starts.check_within_ms = 0
         with self._lock:
             heartbeat_thread, self._heartbeat_thread = self._heartbeat_thread, None
             made, self._made = self._made, None

@@ -8,23 +8,33 @@ of its starts have been waiting there for too long:
 - After a start has timed out, it is a second, so that the processor can catch up.
 
 Otherwise it refuses nothing, because a burst or a failover only needs patience.
+
+In an outage, an agent's new turn need not wait at all, because its user can be answered or told at once. After such a
+turn's timeout, the process sends a lookup to each partition in the background. If that stays unanswered for a start's
+whole wait, the partition is down until it answers. Jobs still wait, since a worker that failed fast would use up the
+retries of its whole queue. So does every workflow that has started.
 """
 
 from __future__ import annotations
 
 import threading
+import time
 from collections import deque
 from typing import NamedTuple, Protocol
 
 from amends.producers.execution import clock
+from amends.producers.model import error_messages
 from amends.producers.model.effects import StatusView
+from amends.producers.model.ledger import AsksProcessors, Ledger, Question
 from amends.schemas.keys import partition_for, record_key
+from amends.tools.errors import LedgerUnavailable
 
 WAITING_MAX = 4
 """This many starts may always wait, so that a worker with a few threads waits out an outage instead of failing fast."""
 LAG_MAX_MS = 1_000
 LIMITED_FOR_MS = 60_000
 """How long the limit lasts after the last late start or refusal."""
+CHECK_PAUSE_S = 0.5
 
 
 class Limit(NamedTuple):
@@ -44,10 +54,17 @@ class Starting(Protocol):
 
 
 class StartLimit:
-    """The unconfirmed starts of one process, on the partitions where a start has lately been slow. Thread-safe."""
+    """The unconfirmed starts of one process, on the partitions where a start has lately been slow. Thread-safe.
 
-    def __init__(self, partitions: int = 1) -> None:
+    Args:
+        check_within_ms: How long a background check waits for its answer. Setting it to 0 ends all checks.
+    """
+
+    def __init__(self, partitions: int = 1, check_within_ms: int = 0) -> None:
         self.partitions = partitions
+        self.check_within_ms = check_within_ms
+        self.checks: dict[int, LedgerUnavailable | None] = {}
+        """The partitions that are being checked, each with its last error. It is empty unless one is in doubt."""
         self.limits: dict[int, Limit] = {}
         """By partition. While it is empty, there is no need to call `admit`."""
         self._waiting: dict[int, deque[tuple[int, Starting]]] = {}  # each with the time of its start, oldest first
@@ -81,6 +98,37 @@ class StartLimit:
             if scope is not None:
                 waiting.append((now_ms, scope))
             return True
+
+    def require(self, workflow_id: str, scope: Starting | None = None) -> None:
+        """Like `admit`, for a workflow that can begin without amends. Raises `LedgerUnavailable`, also in an outage."""
+        if cause := self.checks.get(self._find_partition(workflow_id)):
+            raise error_messages.still_down(workflow_id, cause)
+        if not self.admit(workflow_id, scope):
+            raise error_messages.overloaded(workflow_id)
+
+    def begin_checks(self, ledger: Ledger) -> None:
+        """Check every partition that is not being checked yet. Never waits."""
+        if not self.check_within_ms:
+            return
+        ids = map(str, range(20 * self.partitions))  # enough to meet every partition
+        for partition, id in {self._find_partition(id): id for id in ids}.items():
+            with self._lock:
+                if partition not in self.checks:
+                    self.checks[partition] = None
+                    threading.Thread(target=self._check, args=(ledger, partition, id), daemon=True).start()
+
+    def _check(self, ledger: AsksProcessors, partition: int, id: str) -> None:
+        """Keep a lookup on its way until one is answered, so that the end of an outage is seen at once."""
+        try:
+            while self.check_within_ms:
+                try:
+                    ledger.ask([Question(id)], self.check_within_ms)
+                    return
+                except LedgerUnavailable as error:
+                    self.checks[partition] = error
+                    time.sleep(CHECK_PAUSE_S)  # some errors come at once
+        finally:
+            del self.checks[partition]
 
     def _find_partition(self, workflow_id: str) -> int:
         return partition_for(record_key(workflow_id), self.partitions)

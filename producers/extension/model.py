@@ -32,7 +32,6 @@ from amends.producers.model.error_messages import (
     ROLLBACK_PHASES,
     has_live_owner,
     not_written,
-    overloaded,
     success_not_written,
     workflow_rolled_back,
 )
@@ -121,7 +120,6 @@ __all__ = [
     "list_words",
     "not_written",
     "order_of",
-    "overloaded",
     "probe_flow",
     "qualified_name",
     "read_label",

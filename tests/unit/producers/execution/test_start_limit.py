@@ -1,14 +1,18 @@
-"""After a slow start, a process refuses new workflows while its earlier starts are still waiting."""
+"""After a slow start, a process refuses new workflows while its earlier starts are still waiting, or in an outage."""
 
+import threading
 from contextlib import ExitStack
 
 import pytest
+from tests.support.kafka_helpers import eventually
 from tests.support.processed_ledger import processed_runtime
 
 from amends.producers import Succeeded, workflow
 from amends.producers.execution import clock
 from amends.producers.execution.start_limit import LAG_MAX_MS, LIMITED_FOR_MS, WAITING_MAX, StartLimit
+from amends.producers.model.error_messages import no_answer
 from amends.schemas._record import replace
+from amends.schemas.keys import partition_for, record_key
 from amends.tools import LedgerUnavailable, compensable
 
 
@@ -117,3 +121,53 @@ def test_a_late_confirmation_allows_half_the_timeout_and_does_not_relax_a_strict
         limit.restrict("w")
         limit.restrict("w", 5_000)
         assert limit.limits[0].lag_max_ms == LAG_MAX_MS
+
+
+class SilentPartition:
+    """A ledger of 64 partitions, of which that of workflow "w" does not answer."""
+
+    def __init__(self):
+        self.timeout = threading.Event()
+        self.is_down = True
+        self.asked = []
+
+    def ask(self, questions, within_ms):
+        [(id, _, _)] = questions
+        self.asked.append(partition := partition_for(record_key(id), 64))
+        if self.is_down and partition == partition_for(record_key("w"), 64):
+            self.timeout.wait()
+            raise no_answer(id, within_ms)
+
+
+@pytest.fixture
+def checked():
+    """A limit whose checks have begun, and their ledger."""
+    limit, ledger = StartLimit(64, check_within_ms=10_000), SilentPartition()
+    limit.begin_checks(ledger)
+    eventually(lambda: len(limit.checks) == 1 and len(ledger.asked) == 64)
+    yield limit, ledger
+    limit.check_within_ms = 0
+    ledger.timeout.set()
+    eventually(lambda: not limit.checks)
+
+
+def test_a_partition_is_down_from_its_checks_timeout_until_it_answers(checked):
+    limit, ledger = checked
+    assert sorted(ledger.asked) == list(range(64))
+    limit.require("w")
+    ledger.timeout.set()
+    eventually(lambda: any(limit.checks.values()))
+    with pytest.raises(LedgerUnavailable, match=r"'w' .* still down: no processor answered a lookup within 10000 ms"):
+        limit.require("w")
+    limit.require("other")
+    assert limit.admit("w")  # a job waits
+    ledger.is_down = False
+    eventually(lambda: not limit.checks)
+    limit.require("w")
+
+
+def test_a_partition_has_one_check_at_a_time(checked):
+    limit, ledger = checked
+    limit.begin_checks(ledger)
+    eventually(lambda: len(limit.checks) == 1)
+    assert len(ledger.asked) == 64 + 63

@@ -17,7 +17,7 @@ from amends.integrations.agents.errors import EarlierTaskOpen, RolledBack, build
 from amends.integrations.agents.state.context import RunContext
 from amends.producers import Runtime
 from amends.producers.extension import clock, configure
-from amends.producers.extension.model import build_workflow_story, overloaded
+from amends.producers.extension.model import build_workflow_story
 from amends.schemas.rules.jobs import judge_attempt
 from amends.tools.errors import AmendsError, LedgerUnavailable
 
@@ -44,9 +44,7 @@ def choose_task(run: RunContext, runtime: Runtime, arrival: Arrival, *, is_optio
     catching_up = None
     try:
         if is_optional:
-            if runtime.starts.limits and not runtime.starts.admit(run.workflow.id):
-                raise overloaded(run.workflow.id)
-            tasks.find(run.workflow.id)  # this shows whether amends answers
+            _require_answer(runtime, tasks, run.workflow.id)
         decision = _decide(run, arrival, tasks)
     except LedgerUnavailable as error:
         if not is_optional:
@@ -59,6 +57,18 @@ def choose_task(run: RunContext, runtime: Runtime, arrival: Arrival, *, is_optio
         paused_by = tasks.read_events(decision.name.id).owner
     adopt(run, decision, paused_by, is_ahead=catching_up is not None)
     configure(run.workflow, thread=run.find_thread_key(), around_late_start=catching_up)
+
+
+def _require_answer(runtime: Runtime, tasks: ThreadTasks, id: str) -> None:
+    """Raise `LedgerUnavailable` unless amends answers a lookup, and at once if it is known not to. Blocks."""
+    starts = runtime.starts
+    if starts.limits or starts.checks:
+        starts.require(id)
+    try:
+        tasks.find(id)
+    except LedgerUnavailable:
+        starts.begin_checks(runtime.ledger)
+        raise
 
 
 def _decide(run: RunContext, arrival: Arrival, tasks: ThreadTasks) -> Decision:
