@@ -81,15 +81,15 @@ class CompensatorSettings(Section):
     decryption_keys: SecretStr | None = None
     """The PEM private keys that decrypt the secret arguments of undos. During a key rotation, concatenate the keys."""
 
-    processes: int = Field(default=2, ge=0, le=256)
-    """The number of processes for synchronous handlers and for HTTP and MCP handlers. Each runs one handler at a time.
-    If a slow service occupies them, up to as many more are started for the others. It can be 0 if all handlers are
-    coroutines.
+    processes: int = Field(default=4, ge=0, le=256)
+    """The number of processes that one service's synchronous, HTTP and MCP handlers may use. Each runs one handler at a
+    time, and all services together use at most twice as many. Up to two are always running. The others start on
+    demand, and an idle pool stops one of them each minute. It can be 0 if all handlers are coroutines.
     """
 
     concurrency_max: int = Field(default=256, ge=1, le=10_000)
-    """The maximum number of commands that run concurrently. A workflow's commands on one lane run in sequence,
-    except for its dry checks.
+    """The maximum number of commands that run concurrently. A workflow's independent undos and dry checks run side
+    by side. Its transactions, retries, probes and re-sends on one lane run in sequence.
     """
 
     tool_concurrency_max: int | None = Field(default=None, ge=1)

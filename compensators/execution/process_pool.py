@@ -6,7 +6,8 @@ kernel kills the process instead (`kill_timer.py`). A handler that gets no free 
 started, and the attempt does not count against the retry limit.
 
 A service that hangs must not hold up the undos of the others. The tools of one service therefore use at most `size`
-processes at once, and the pool grows to twice that size if other handlers have to wait.
+processes at once. The pool starts with two processes, grows up to twice `size` while handlers have to wait, and shrinks
+again when it is idle.
 
 The standard executor cannot kill a single call, and forking is unsafe with librdkafka's threads.
 """
@@ -37,7 +38,9 @@ log = logging.getLogger(__name__)
 
 START_MS = 60_000
 START_AGAIN_MS = 1_000
-GROW_AFTER_MS = 1_000
+KEPT_MAX = 2
+GROW_AFTER_MS = 100
+SHRINK_EVERY_MS = 60_000
 FRAME_BYTES_MAX = 64 * 1024 * 1024
 _KILLED = "it was killed when its lease ended"
 
@@ -165,8 +168,12 @@ def _problem(reply: object, modules: Sequence[str], needed: Mapping[HandlerName,
     )
 
 
+def _limit_to(deadline_ms: int) -> asyncio.Timeout:
+    return asyncio.timeout((deadline_ms - lease_clock_ms()) / 1000)
+
+
 class ProcessPool:
-    """A pool of `size` processes that have loaded `modules`. Use it from one event loop, and close it when done.
+    """A pool of processes that have loaded `modules`. Use it from one event loop, and close it when done.
 
     Args:
         needed: The handlers that every process must find, with their source locations.
@@ -177,7 +184,9 @@ class ProcessPool:
         self._modules = tuple(modules)
         self._needed = dict(needed or {})
         self._size = size
-        self._spare = size  # how many more it may start
+        self._kept = min(size, KEPT_MAX)
+        self._demand = 0  # the handlers that run, or wait only for a free process
+        self._shrinking: set[asyncio.Task[None]] = set()
         self._shares = defaultdict[str, asyncio.Semaphore](lambda: asyncio.Semaphore(size))  # by service
         self._free: asyncio.Queue[HandlerProcess] = asyncio.Queue()
         self._children: set[HandlerProcess] = set()
@@ -185,25 +194,27 @@ class ProcessPool:
         self.killed = 0
 
     async def start(self) -> None:
-        """Start all processes. Raises ModulesBroken."""
-        started = await asyncio.gather(*(self._add() for _ in range(self._size)), return_exceptions=True)
-        failed = next((result for result in started if isinstance(result, BaseException)), None)
-        if failed is not None:
-            await self.close()
-            raise failed
+        """Start the processes that are always kept. Raises ModulesBroken."""
+        for error in await asyncio.gather(*(self._add() for _ in range(self._kept)), return_exceptions=True):
+            if error is not None:
+                await self.close()
+                raise error
+        self._shrinking.add(asyncio.create_task(self._shrink()))
 
     async def run(self, asked: Invocation) -> Answer:
         """Run a handler in a free process. Returns soon after `end_by_ms` at the latest, whatever the handler does."""
         share = self._shares[asked.step_running.tool_name.partition(".")[0]]
         try:
-            async with asyncio.timeout(max(0, asked.begin_by_ms - lease_clock_ms()) / 1000):
+            async with _limit_to(asked.begin_by_ms):
                 await share.acquire()
         except TimeoutError:
             return self._not_begun(asked)
+        self._demand += 1
         try:
             child = await self._free_child(asked.begin_by_ms)
             return self._not_begun(asked) if child is None else await self._run_in(child, asked)
         finally:
+            self._demand -= 1
             share.release()
 
     def _not_begun(self, asked: Invocation) -> Answer:
@@ -211,7 +222,7 @@ class ProcessPool:
 
     async def _run_in(self, child: HandlerProcess, asked: Invocation) -> Answer:
         try:
-            async with asyncio.timeout(max(0, asked.end_by_ms - lease_clock_ms()) / 1000):
+            async with _limit_to(asked.end_by_ms):
                 answer: Answer = await child.ask(asked)
         except TimeoutError:
             await self._replace(child)
@@ -233,7 +244,7 @@ class ProcessPool:
         while True:
             growth = asyncio.get_running_loop().call_later(GROW_AFTER_MS / 1000, self._grow)
             try:
-                async with asyncio.timeout(max(0, begin_by_ms - lease_clock_ms()) / 1000):
+                async with _limit_to(begin_by_ms):
                     child = await self._free.get()
             except TimeoutError:
                 return None
@@ -244,9 +255,16 @@ class ProcessPool:
             await self._replace(child)
 
     def _grow(self) -> None:
-        if self._spare and not self._replacing:
-            self._spare -= 1
+        if len(self._children) + len(self._replacing) < min(self._demand, 2 * self._size):
             self._add_soon()
+
+    async def _shrink(self) -> None:
+        while True:
+            await asyncio.sleep(SHRINK_EVERY_MS / 1000)
+            if not self._demand and len(self._children) > self._kept:
+                child = self._free.get_nowait()
+                await child.kill()
+                self._children.discard(child)
 
     async def _add(self) -> None:
         child = await HandlerProcess.start(self._modules, self._needed)
@@ -256,9 +274,8 @@ class ProcessPool:
     async def _replace(self, child: HandlerProcess) -> int:
         self.killed += 1
         self._children.discard(child)
-        code = await child.kill()
         self._add_soon()
-        return code
+        return await child.kill()
 
     def _add_soon(self) -> None:
         task = asyncio.create_task(self._add_again(), name="amends-pool-replace")
@@ -275,9 +292,10 @@ class ProcessPool:
 
     async def close(self) -> None:
         """Kill all processes, including busy ones."""
-        self._spare = 0
-        for task in tuple(self._replacing):
+        self._size = 0  # so that it cannot grow
+        tasks = self._replacing | self._shrinking
+        for task in tasks:
             task.cancel()
-        await asyncio.gather(*self._replacing, return_exceptions=True)
+        await asyncio.gather(*tasks, return_exceptions=True)
         await asyncio.gather(*(child.kill() for child in self._children))
         self._children.clear()

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator, Sequence
 
 from amends.compensators.core.handler_inventory import format_missing_handlers, missing_handlers
-from amends.compensators.service.lane_consumer import UnreadableCommand, decode_command, lane_consumer_group
+from amends.compensators.service.lane_consumer import UnreadableCommand, decode_command
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka.consume.group_consumer import PartitionReader, committed_offsets
 from amends.kafka.errors import KafkaFault
@@ -112,7 +112,7 @@ def _waiting_range(
         }
         if not written:
             continue
-        committed = committed_offsets(kafka, lane_consumer_group(kafka, lane), written, deadline_ms)
+        committed = committed_offsets(kafka, kafka.topics.lane_group(lane), written, deadline_ms)
         for topic_partition, end in written.items():
             # Retention may have deleted the records at the committed offset.
             start = max(committed.get(topic_partition, 0), reader.watermarks(topic_partition, deadline_ms)[0])

@@ -7,7 +7,6 @@ import contextlib
 import logging
 
 from amends.common.clock import wall_ms
-from amends.compensators.service.lane_consumer import lane_consumer_group
 from amends.kafka.errors import WriteError
 from amends.kafka.produce.dead_letters import compressed_dead_letter_settings, is_large
 from amends.kafka.produce.publisher import Publisher
@@ -40,7 +39,7 @@ def headers_for(record: Record, *, group: str, lane: str, reason: str, now_ms: i
 
 async def dead_letter(kafka: KafkaSettings, publisher: Publisher, lane: str, record: Record, reason: str) -> None:
     """Write `record` to the lane's dead-letter topic, retrying until the write is acknowledged."""
-    headers = headers_for(record, group=lane_consumer_group(kafka, lane), lane=lane, reason=reason, now_ms=wall_ms())
+    headers = headers_for(record, group=kafka.topics.lane_group(lane), lane=lane, reason=reason, now_ms=wall_ms())
     topic = kafka.topics.undo_dead_letters(lane)
     location = f"{record.topic}[{record.partition}]@{record.offset}"
     log.error("%s is not a valid command; sending it to %s: %s", location, topic, reason)

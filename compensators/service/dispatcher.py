@@ -1,6 +1,4 @@
-"""Schedule commands: sequentially within one workflow and lane, and otherwise concurrently, up to a limit.
-
-Dry checks are the exception (`core.sequences`).
+"""Schedule commands: one after another within a sequence (`core.sequences`), and otherwise concurrently, up to a limit.
 
 The processor repeats a command until its STARTED appears, so a lagging lane can hold many copies. Of the queued
 commands for the same attempts, only the newest runs, because it was computed from the most recent ledger state.
@@ -130,11 +128,10 @@ class Dispatcher:
 
     def _release(self, tool: str) -> None:
         """Unblock the queue that has waited longest for `tool`."""
-        held = self._held.get(tool)
-        if held:
+        if held := self._held.get(tool):
             self._ready.appendleft(held.popleft())
-        if not held:
-            self._held.pop(tool, None)
+            if not held:
+                del self._held[tool]
 
     def _next(self, line: Line) -> None:
         if self._lines[line]:

@@ -107,7 +107,7 @@ class LaneThread:
     ) -> None:
         self.lane = lane
         self.topic = kafka.topics.undo(lane)
-        self.group = lane_consumer_group(kafka, lane)
+        self.group = kafka.topics.lane_group(lane)
         self.last_poll_ms = lease_clock_ms()
         self._kafka = kafka
         self._events = events
@@ -263,20 +263,13 @@ class LaneThread:
             log.warning("lane %s: %s", self.lane, error)
 
     def _on_assign(self, topic_partitions: list[TopicPartition]) -> None:
+        partitions = [each.partition for each in topic_partitions]
         with self._lock:
-            self._assignments.update(
-                {
-                    topic_partition.partition: PartitionAssignment(topic_partition.partition)
-                    for topic_partition in topic_partitions
-                }
-            )
+            for partition in partitions:
+                self._assignments[partition] = PartitionAssignment(partition)
             self._paused = False
-        self._check.note_assigned(topic_partition.partition for topic_partition in topic_partitions)
-        log.info(
-            "lane %s: partitions %s assigned",
-            self.lane,
-            format_ranges(topic_partition.partition for topic_partition in topic_partitions),
-        )
+        self._check.note_assigned(partitions)
+        log.info("lane %s: partitions %s assigned", self.lane, format_ranges(partitions))
         self._events.on_assigned()
 
     def _gone(self, topic_partitions: list[TopicPartition]) -> None:
@@ -290,8 +283,3 @@ class LaneThread:
                 assignment.held = False
         if ended:  # the client may report the same revocation twice
             log.info("lane %s: partitions %s revoked", self.lane, format_ranges(each.partition for each in ended))
-
-
-def lane_consumer_group(kafka: KafkaSettings, lane: str) -> str:
-    """Return the lane's consumer group. All its compensators join it, whichever other lanes they serve."""
-    return kafka.topics.lane_group(lane)

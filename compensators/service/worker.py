@@ -194,7 +194,7 @@ class Worker:
             on_deliveries=in_loop(dispatcher.put),
             on_assigned=in_loop(self.ready.set),
             is_full=is_full,
-            on_end=in_loop(self._lane_ended),
+            on_end=in_loop(self._end),
         )
 
     async def _carry_out(self, parts: CommandContext, delivery: Delivery) -> None:
@@ -210,9 +210,6 @@ class Worker:
 
     def _done(self, delivery: Delivery) -> None:
         next(lane for lane in self._lanes if lane.lane == delivery.lane).done(delivery)
-
-    def _lane_ended(self, error: BaseException | None) -> None:
-        self._end(error)
 
     def _end(self, error: BaseException | None) -> None:
         if error is not None and self._failure is None:

@@ -5,12 +5,16 @@ become ready as it proceeds, provided that they are also due and in the same lan
 forms one batch, and independent steps form separate batches, up to a limit per tool and per lane. Among ready steps,
 the one whose undo window closes first goes first, then the later step.
 
+Each command costs several round trips, so a large rollback also fills its batches of one with other independent steps
+of the same tool. Those batches grow as undos close, so a broken service gets only single undos.
+
 A batch holds up to 32 undos. One workflow has at most 4 batches per tool and 8 per lane under way. A compensator runs
-those of one lane in sequence.
+them side by side (`compensators.core.sequences`).
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from heapq import heappop, heappush
 from itertools import islice
@@ -23,27 +27,20 @@ from amends.processors.aggregate.covered_steps import (
 from amends.processors.aggregate.dependency_graph import DependencyGraph, Rank
 from amends.processors.aggregate.linear_order import LinearOrder
 from amends.processors.aggregate.workflow import Workflow
+from amends.processors.model.messages import RepeatTimes
 from amends.processors.model.state.step import Step
 from amends.processors.model.state.undo import CLOSED_UNDO, UNDO_DUE, UNDO_OPEN
 from amends.processors.model.step_queries import has_open_attempt, settles_at_ms, undo_arguments_for
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.undo_attempts import abandoned_at_ms
 from amends.schemas._record import Record
-from amends.schemas.contract import Contract, lane_of
+from amends.schemas.contract import PLAIN, Contract, Idempotency, lane_of
 
 UNDO_BATCH_MAX = 32
+TOOL_BATCHES_MAX = 4
+LANE_BATCHES_MAX = 8
 EXAMINED_MAX = 64
 """How many ready steps of one tool are examined, in priority order. Some of them may be waiting for a backoff."""
-
-
-class WorkflowUndoLimits(Record):
-    """How many undos of one workflow may run at the same time."""
-
-    of_lane: int = 8
-    of_tool: int = 4
-
-
-BOUNDS = WorkflowUndoLimits()
 
 UndoBatch = list[tuple[Step, Contract]]
 
@@ -55,15 +52,10 @@ class ReadyWork(Record):
     heads: UndoBatch
     unsure: UndoBatch
     children: list[Step]  # to be sent a rollback request
+    spare: dict[str, list[Step]]  # by contract, the ready steps beyond their tool's limit of batches
 
 
-def ready(
-    workflow: Workflow,
-    bounds: WorkflowUndoLimits,
-    now_ms: int,
-    wake: Callable[[int], None],
-    overtaking: Sequence[Step] = (),
-) -> ReadyWork:
+def ready(workflow: Workflow, now_ms: int, wake: Callable[[int], None], overtaking: Sequence[Step]) -> ReadyWork:
     """Return the work that is ready now, and call `wake` with each time at which more will be.
 
     Args:
@@ -72,20 +64,20 @@ def ready(
     dependencies = workflow.undo_order()
     kept_back = workflow.kept_back()
     postponed = workflow.postponed()
-    made = ReadyWork(dependencies, [], [], [])
-    under_way: dict[str, int] = {}  # by lane
+    made = ReadyWork(dependencies, [], [], [], defaultdict(list))
+    under_way = defaultdict[str, set[str]](set)  # by lane, a name for each batch
     heads: list[tuple[Rank, Step, Contract]] = []
-    queues: Iterable[list[Rank]] = dependencies.ready.values()
+    queues = list(dependencies.ready.values())
     if overtaking:
-        queues = [*queues, [dependencies.rank_of(step.number) for step in overtaking]]
+        queues.append([dependencies.rank_of(step.number) for step in overtaking])
     for queue in queues:
         free = (rank for rank in queue if rank[2] not in kept_back) if kept_back else queue
         free = (rank for rank in free if rank[2] not in postponed) if postponed else free
-        heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), bounds, now_ms, wake, under_way, made))
+        heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), now_ms, wake, under_way, made))
     for _, step, contract in sorted(heads):
-        lane = lane_of(contract)
-        if (running := under_way.get(lane, 0)) < bounds.of_lane:
-            under_way[lane] = running + 1
+        of_lane = under_way[lane_of(contract)]
+        if len(of_lane) < LANE_BATCHES_MAX:
+            of_lane.add(step.step_id)
             made.heads.append((step, contract))
     return made
 
@@ -93,39 +85,40 @@ def ready(
 def _of_tool(
     workflow: Workflow,
     queue: Iterable[Rank],
-    bounds: WorkflowUndoLimits,
     now_ms: int,
     wake: Callable[[int], None],
-    under_way: dict[str, int],
+    under_way: dict[str, set[str]],
     made: ReadyWork,
 ) -> list[tuple[Rank, Step, Contract]]:
-    """Return the steps of one tool that can start a batch, within the limit left by its running undos."""
+    """Return the steps of one tool that can start a batch, within the limit left by its running batches."""
     found: list[tuple[Rank, Step, Contract]] = []
-    free = bounds.of_tool
+    owners: set[str] = set()  # the undos of one batch have the same owner
     for rank in queue:
         step = workflow.steps[rank[2]]
         if step.undo is not None and step.undo.state is UNDO_DUE:
             if step.child is not None:
                 made.children.append(step)
-            elif len(found) >= bounds.of_tool:  # it cannot start before one of those does
+            elif len(found) >= TOOL_BATCHES_MAX:  # it cannot start a batch before one of those does
+                made.spare[step.contract].append(step)
                 continue
         contract = workflow.contract_of(step)
         if contract is None or _waits_for_an_end(workflow, step, contract):
             continue
         if step.undo is not None and step.undo.state is UNDO_OPEN:
-            free -= 1
-            lane = lane_of(contract)
-            under_way[lane] = under_way.get(lane, 0) + 1
+            owners.add(step.undo.owner)
+            under_way[lane_of(contract)].add(step.undo.owner)
         elif step.undo is None or step.undo.state in CLOSED_UNDO:
-            if len(made.unsure) < bounds.of_lane:
+            if len(made.unsure) < LANE_BATCHES_MAX:
                 made.unsure.append((step, contract))
         else:
             due_ms = _due_at_ms(step, contract, now_ms)
-            if due_ms is not None and due_ms > now_ms:
+            if due_ms is None:
+                continue
+            if due_ms > now_ms:
                 wake(due_ms)
-            elif due_ms is not None:
+            else:
                 found.append((rank, step, contract))
-    return found[: max(0, free)]
+    return found[: max(0, TOOL_BATCHES_MAX - len(owners))]
 
 
 def waits_for_late_undo(workflow: Workflow) -> bool:
@@ -188,6 +181,36 @@ def build_batch(
         run.append((following, terms))
         done.append(following.number)
     return run
+
+
+def fill_batch(workflow: Workflow, batch: UndoBatch, spare: list[Step], fresh: RepeatTimes, now_ms: int) -> None:
+    """Move independent steps from `spare`, which have the contract of the batch's first step, to a batch of one."""
+
+    def may_share(step: Step) -> bool:
+        # A step in two commands would stop one of them as busy, and the rest of that batch would wait for its repeat.
+        is_new = step.undo is not None and not (step.undo.attempt or step.undo.generation)
+        return is_new and fresh.get((step.step_id, 0, 0), 0) <= now_ms
+
+    head, contract = batch[0]
+    if len(batch) > 1 or workflow.coverage.is_used or not (may_share(head) and _is_cheap_to_repeat(contract)):
+        return
+    # With fewer undos under way than have closed, the tool's slow start leaves permits for other workflows.
+    left = len(workflow.outstanding)
+    size = min(left, len(workflow.marked) - left, EXAMINED_MAX) // TOOL_BATCHES_MAX
+    while spare and len(batch) < size:
+        step = spare.pop(0)
+        if may_share(step) and (member := _member(workflow, step.number, lane_of(contract), now_ms)):
+            batch.append(member)
+
+
+def _is_cheap_to_repeat(contract: Contract) -> bool:
+    """Whether it does no harm that a crash or a hanging undo leaves the rest of a batch in doubt.
+
+    An undo that reads its record could then take another writer's change for its own.
+    """
+    if contract.undo is None or contract.verify or contract.captures or contract.restores != PLAIN:
+        return False
+    return contract.undo.idempotency is not Idempotency.NEITHER and contract.undo.attempts_max > 1
 
 
 def _member(workflow: Workflow, number: int, lane: str, now_ms: int) -> tuple[Step, Contract] | None:

@@ -3,7 +3,7 @@
 A step that is open or unknown, or whose undo is running or backing off, blocks only the steps that it depends on. A
 step that is an incident blocks only the steps that it relies on (see `reliance`), unless the policy or the tool says
 otherwise, and one whose service is down blocks little (see `overtaking`). Consecutive undos in one lane form one
-command (see `batches`), and independent ones are sent separately. Probes have no side effects, so they wait for no
+command, and independent ones are spread over several (see `batches`). Probes have no side effects, so they wait for no
 other step.
 """
 
@@ -35,7 +35,7 @@ from amends.processors.model.step_queries import (
     outstanding_status,
     undo_arguments_for,
 )
-from amends.processors.planning.batches import BOUNDS, UndoBatch, WorkflowUndoLimits, build_batch, ready
+from amends.processors.planning.batches import UndoBatch, build_batch, fill_batch, ready
 from amends.processors.planning.overtaking import find_overtaking_steps
 from amends.processors.steps.reconciliation import (
     ReconciliationStage,
@@ -83,7 +83,6 @@ def plan(
     workflow: Workflow,
     as_of: int,
     now_ms: int,
-    bounds: WorkflowUndoLimits = BOUNDS,
     fresh: RepeatTimes = NONE,
     down_tools: Collection[str] = (),
     appended_at_ms: int | None = None,
@@ -115,7 +114,7 @@ def plan(
         made.commands += [
             build_probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number in workflow.outstanding
         ]
-        _plan_undos(workflow, bounds, fresh, now_ms, made, overtaking)
+        _plan_undos(workflow, fresh, now_ms, made, overtaking)
     return made
 
 
@@ -166,8 +165,7 @@ def _is_commanded(workflow: Workflow, fresh: RepeatTimes, now_ms: int, made: Pla
 
 
 def _are_commanded(steps: list[Step], fresh: RepeatTimes, now_ms: int, made: Plan) -> bool:
-    """Whether none of these steps needs a command now. If so, wake the plan when the first must be repeated."""
-    soonest_ms: int | None = None
+    """Whether none of these steps needs a command now. Wake the plan when a command must be repeated."""
     for step in steps:
         undo = step.undo
         if undo is None or undo.state in CLOSED_UNDO:
@@ -176,9 +174,7 @@ def _are_commanded(steps: list[Step], fresh: RepeatTimes, now_ms: int, made: Pla
             until_ms = fresh.get((step.step_id, undo.generation, undo.attempt), 0)
             if until_ms <= now_ms:
                 return False
-            soonest_ms = until_ms if soonest_ms is None else min(soonest_ms, until_ms)
-    if soonest_ms is not None:
-        made.wake(soonest_ms)
+            made.wake(until_ms)
     return True
 
 
@@ -206,18 +202,11 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
     )
 
 
-def _plan_undos(
-    workflow: Workflow,
-    bounds: WorkflowUndoLimits,
-    fresh: RepeatTimes,
-    now_ms: int,
-    made: Plan,
-    overtaking: list[Step],
-) -> None:
+def _plan_undos(workflow: Workflow, fresh: RepeatTimes, now_ms: int, made: Plan, overtaking: list[Step]) -> None:
     if (order := workflow.header.undo_request.order) and order.is_held:
         made.is_held_up = True
         return
-    found = ready(workflow, bounds, now_ms, made.wake, overtaking)
+    found = ready(workflow, now_ms, made.wake, overtaking)
     made.children = found.children
     made.is_held_up = not found.heads
     for step, contract in found.unsure:
@@ -226,7 +215,10 @@ def _plan_undos(
     if is_long and _are_commanded([step for step, _ in found.heads], fresh, now_ms, made):
         return
     for step, contract in found.heads:
-        batch = [(step, contract)] if step in overtaking else build_batch(workflow, found.order, step, contract, now_ms)
+        batch = [(step, contract)]
+        if step not in overtaking:
+            batch = build_batch(workflow, found.order, step, contract, now_ms)
+            fill_batch(workflow, batch, found.spare[step.contract], fresh, now_ms)
         made.commands.append(_run(workflow, batch, made.as_of, now_ms))
 
 

@@ -12,7 +12,6 @@ from confluent_kafka import TopicPartition as ClientPartition
 from tests.chaos.handover import parent_of
 from tests.chaos.invariants import is_asked_by_parent
 
-from amends.compensators.service.lane_consumer import lane_consumer_group
 from amends.kafka.consume.group_consumer import PartitionConsumer
 from amends.kafka.errors import KafkaFault
 from amends.kafka.records import Record, TopicPartition
@@ -79,7 +78,7 @@ class TopicWatcher:
         """Return the total consumer lag of processors and compensators, or None if the brokers do not answer."""
         topics = self.settings.topics
         groups = {"amends-processor": topics.ledger}
-        groups |= {lane_consumer_group(self.settings, lane): topics.undo(lane) for lane in self.settings.lanes}
+        groups |= {self.settings.topics.lane_group(lane): topics.undo(lane) for lane in self.settings.lanes}
         try:
             return sum(self._lag(group, topic) for group, topic in groups.items())
         except KafkaException:

@@ -14,7 +14,6 @@ from pathlib import Path
 from tests.integration.undo_tools import coroutine, lines_of, plain
 from tests.support.kafka_helpers import DEADLINE_S, ROOT, eventually, settings_of
 
-from amends.compensators.service.lane_consumer import lane_consumer_group
 from amends.compensators.service.worker import Worker
 from amends.compensators.settings import CompensatorSettings
 from amends.kafka import KafkaSettings
@@ -146,7 +145,7 @@ class CompensatorRig:
 
     async def until_committed(self, count: int) -> None:
         """Wait until so many commands of the lane are committed, over all partitions."""
-        with GroupConsumer(self.kafka, group=lane_consumer_group(self.kafka, LANE), topics=("unused",)) as consumer:
+        with GroupConsumer(self.kafka, group=self.kafka.topics.lane_group(LANE), topics=("unused",)) as consumer:
             topic = self.kafka.topics.undo(LANE)
             partitions = [TopicPartition(topic, partition) for partition in range(self.kafka.partitions)]
             await self.until(lambda: sum(consumer.committed(partitions).values()) >= count)

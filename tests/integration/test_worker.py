@@ -22,7 +22,6 @@ from tests.support.kafka_helpers import DEADLINE_S
 from amends.compensators.core.idempotency_registry import ClaimRequest, Done
 from amends.compensators.redis.registry import RedisRegistry, connect
 from amends.compensators.service import lane_reports
-from amends.compensators.service.lane_consumer import lane_consumer_group
 from amends.compensators.service.worker import Worker
 from amends.kafka.errors import InstanceIdTaken, SettingsWrong, TopicsWrong
 from amends.kafka.produce.dead_letters import compressed_dead_letter_settings
@@ -221,7 +220,7 @@ async def test_a_record_that_is_not_a_command_is_dead_lettered_byte_for_byte_and
         assert letter.header("__dlq.errors.topic") == topic.encode()
         assert letter.header("__dlq.errors.partition") == str(partition).encode()
         assert letter.header("__dlq.errors.offset") == str(offset).encode()
-        assert letter.header("__dlq.errors.group") == lane_consumer_group(rig.kafka, LANE).encode()
+        assert letter.header("__dlq.errors.group") == rig.kafka.topics.lane_group(LANE).encode()
         assert letter.header("__dlq.errors.delivery.count") == b"1"
         assert letter.header("__dlq.errors.message")
         assert letter.header("amends-lane") == LANE.encode()

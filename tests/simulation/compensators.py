@@ -37,6 +37,7 @@ from amends.compensators.core.effects import (
 from amends.compensators.core.execute_command import decide
 from amends.compensators.core.handler_results import accepted_failure, probe_answer, with_outage
 from amends.compensators.core.idempotency_registry import NO_FENCE, ClaimGranted
+from amends.compensators.core.sequences import name_sequence
 from amends.compensators.execution.handler_runner import Handlers
 from amends.processors.engines.in_memory.engine import StoredRecord
 from amends.schemas._record import replace
@@ -50,6 +51,8 @@ from amends.tools.answers import Absent, Present
 from amends.tools.arguments.expressions import Resolved, resolve
 from amends.tools.definition.handlers import Role
 from amends.tools.step import step_from_events
+
+Line = tuple[bytes, str]
 
 RESET = Failure("ConnectionError", "reset")
 GONE = Failure("amends.StepGone", "the ledger no longer holds the step")
@@ -114,7 +117,7 @@ class CompensatorProcess(Process):
         self.lane = lane
         self._next = 0
         self._done: set[int] = set()
-        self._queues: dict[bytes, list[StoredRecord]] = {}
+        self._queues: dict[Line, list[StoredRecord]] = {}
         self._deliveries = 0
         topic = self.pipeline.topics.undo("default")
         self.pipeline.broker.listeners.setdefault(topic, []).append(self._on_record)
@@ -147,13 +150,14 @@ class CompensatorProcess(Process):
         for record in self.pipeline.broker.read(self.pipeline.topics.undo("default"), self.lane.partition, self._next):
             self._next = record.offset + 1
             assert record.key is not None
-            queue = self._queues.setdefault(record.key, [])
+            key = record.key, name_sequence(decoded(record.value)) if self.pipeline.mix.runs_side_by_side else ""
+            queue = self._queues.setdefault(key, [])
             queue.append(record)
             if len(queue) == 1:
-                self._begin(record.key)
+                self._begin(key)
 
-    def _begin(self, key: bytes) -> None:
-        """Commands of one workflow run one after another."""
+    def _begin(self, key: Line) -> None:
+        """Commands of one sequence run one after another."""
         record = self._queues[key][0]
         if self.lane.owner is not self:
             del self._queues[key]
@@ -180,7 +184,7 @@ class CompensatorProcess(Process):
         self._deliveries += 1
         return f"{self.name}/{self._deliveries}"
 
-    def _end(self, key: bytes, record: StoredRecord, report: effects.Report) -> None:
+    def _end(self, key: Line, record: StoredRecord, report: effects.Report) -> None:
         self.pipeline.schedule.log(self.name, f"ends: {report.ends}")
         self._done.add(record.offset)
         lane = self.lane

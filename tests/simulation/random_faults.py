@@ -102,6 +102,7 @@ class FaultMix:
     chooses: bool = False  # each try of a job would choose differently, but records its choice with `once`
     has_transactions: bool = False  # a job's keyed tools also write a row in its transaction
     lapses: float = 0.0  # an effect vanishes between two tries of its job
+    runs_side_by_side: bool = False  # otherwise a workflow's commands run in turn, as on a compensator of 0.9.0
 
     @property
     def may_reuse_ids(self) -> bool:

@@ -55,6 +55,7 @@ from tests.simulation.scripts import (
     all_scripts,
     as_lasting_turn,
     script_of,
+    script_of_many_calls,
     with_abandoning,
     with_agent_undos,
     with_approvals,
@@ -140,6 +141,7 @@ LAYERS |= {"parallel calls": 0.3, "choices": 0.6, "transactions": 0.6, "lapses":
 LAYERS |= {"cut-off calls": 0.9, "defaults": 0.85}
 LAYERS |= {"lagging checks": 0.3, "new ids": 0.2}
 LAYERS |= {"long undos": 0.08}
+LAYERS |= {"side by side": 0.9, "many calls": 0.05}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -160,6 +162,7 @@ SINCE |= dict.fromkeys(("compaction", "remembered jobs", "fail_on", "queued jobs
 SINCE |= dict.fromkeys(("choices", "transactions", "lapses"), 10_000_000_000)
 SINCE |= dict.fromkeys(("older turns", "cut-off calls"), 11_000_000_000)
 SINCE |= {"defaults": 17_100_400_000}
+SINCE |= dict.fromkeys(("side by side", "many calls"), 17_104_000_000)
 SINCE |= dict.fromkeys(("lagging checks", "new ids", "long undos"), 19_000_000_000)
 """The first seed that can draw each layer.
 
@@ -170,7 +173,7 @@ BESIDE_PROGRESS = {"savepoints", "children", "child reports", "detached", "plans
 BESIDE_PROGRESS |= {"clock skew", "rebuilds", "read failures", "stored", "shards", "declared resources", "short ids"}
 BESIDE_PROGRESS |= {"retried jobs", "broken undos", "continued jobs", "beside 0.5", "compaction", "remembered jobs"}
 BESIDE_PROGRESS |= {"fail_on", "queued jobs", "parallel calls", "choices", "transactions", "lapses", "cut-off calls"}
-BESIDE_PROGRESS |= {"defaults"}
+BESIDE_PROGRESS |= {"defaults", "side by side", "many calls"}
 """The layers that a run keeps if it must make progress. The others can give an operator a real decision."""
 EXPIRY_INTERVAL_MS = 1_000
 """How often the ledger deletes expired records."""
@@ -330,6 +333,10 @@ def draw_scenario(
         mix.budgets["breaker"] = broken_undos.BREAKER
         mix.services_down_ms = range(0)
         layers -= {"limits", "slow lanes", "retried jobs"}  # these have waits of their own
+    elif "many calls" in layers:
+        scripts.append(script_of_many_calls(Random(f"{seed} many calls")))
+        layers -= {"retried jobs", "kept turns"}  # these can succeed, and the oracle tells a success's calls by tool
+    mix.runs_side_by_side = "side by side" in layers
     if "limits" in layers:
         mix.budgets = _budgets(Random(f"{seed} budgets"))
     if "stored" in layers:

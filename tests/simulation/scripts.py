@@ -11,11 +11,14 @@ from tests.simulation.external_services import (
     APPROVAL_KINDS,
     COMPLETE_KINDS,
     DEFERRED_KINDS,
+    KEY,
     KINDS,
+    NATURAL,
     NEITHER,
     PIVOT_KINDS,
     SETTLE_MS,
     SPECIAL_KINDS,
+    Kind,
     Tool,
     ToolExtras,
 )
@@ -95,6 +98,15 @@ def script_of(workflow_id: str, rng: Random, flow: Random, *, for_compensators: 
     bases = tuple(_some_before(number, flow, 0.4) for number in range(count))
     declared = tuple(_some_before(number, flow, 0.1) for number in range(count))
     return Script(workflow_id, tools, fails, tries, on_failure, thinks_ms, bases, declared)
+
+
+def script_of_many_calls(rng: Random) -> Script:
+    """Return a failing job that calls one tool so often that its independent undos share batches."""
+    kind = Kind(KEY, rng.choice((KEY, NATURAL)), probe=True, has_default_attempts=True)
+    tool = Tool("many-tool", kind, extras=ToolExtras(resources=("input.subject",)))
+    count = rng.randint(20, 30)
+    bases = tuple(_some_before(number, rng, 0.01) for number in range(count))
+    return Script("many", (tool,) * count, True, tries_max=3, on_failure="skip", bases=bases, declared=((),) * count)
 
 
 def with_savepoints(script: Script, rng: Random) -> Script:

@@ -440,6 +440,17 @@ def test_every_failure_policy_keeps_every_guarantee(family: str) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("family", ["mixed", "compensators"])
+def test_independent_undos_that_share_batches_and_run_side_by_side_keep_every_guarantee(family: str) -> None:
+    timelines = ""
+    for seed in range(100, 104):
+        found = play(seed, family=family, layers=frozenset({"many calls", "side by side"}), trace=True)
+        assert found.violations == [], f"seed {seed}, {family}"
+        timelines += "\n".join(found.timeline)
+    assert "begins undo of many-tool 0/0, many-tool 0/0, many-tool 0/0" in timelines
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", ["covering", "agent undos"])
 def test_a_step_reverted_by_something_other_than_its_own_undo_is_undone_once(layer: str) -> None:
     for seed in range(100, 125):

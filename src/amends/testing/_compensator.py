@@ -25,7 +25,7 @@ from amends.compensators.execution.handler_runner import Handlers
 from amends.compensators.execution.invocation import invoke
 from amends.compensators.execution.process_pool import ProcessPool
 from amends.compensators.execution.watchdog import LoopWatchdog
-from amends.schemas.commands import Command
+from amends.schemas.commands import Command, UndoCommand
 from amends.schemas.contract import PYTHON
 from amends.schemas.payload.codec import decode_payload
 from amends.schemas.payload.encrypted import EncryptionContext
@@ -168,7 +168,9 @@ class Compensator:
             self._changed.notify_all()
 
     def _start(self, command: Command) -> None:
-        queue = self._queues.setdefault((command.lane, command.workflow_id, name_sequence(command)), deque())
+        # Undos run one after another here, so that a test sees them in the same order each time.
+        sequence = "" if isinstance(command, UndoCommand) else name_sequence(command)
+        queue = self._queues.setdefault((command.lane, command.workflow_id, sequence), deque())
         has_task = bool(queue)
         if not repeats_check(command, queue):
             queue.append(command)

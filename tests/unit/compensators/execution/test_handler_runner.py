@@ -33,6 +33,7 @@ from amends.compensators.core.effects import (
     Uncertain,
 )
 from amends.compensators.core.handler_results import call_answer
+from amends.compensators.execution import process_pool
 from amends.compensators.execution.handler_runner import Handlers, PastStep, StepGone, StepOutOfReach
 from amends.compensators.execution.process_pool import ModulesBroken, ProcessPool
 from amends.compensators.execution.watchdog import EXIT_CODE, LoopWatchdog
@@ -262,6 +263,33 @@ async def test_a_service_that_hangs_does_not_hold_up_another(tools: HandlerRegis
         for each in hung:
             each.cancel()
         await asyncio.wait(hung)
+        await pool.close()
+
+
+async def test_the_pool_grows_to_a_services_share_and_shrinks_when_idle(
+    tools: HandlerRegistry, watchdog: LoopWatchdog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(process_pool, "KEPT_MAX", 1)
+    monkeypatch.setattr(process_pool, "SHRINK_EVERY_MS", 10)
+    pool = ProcessPool([MODULE], 2)
+    await pool.start()
+    handlers = Handlers(tools, pool, watchdog)
+
+    async def wait_for_processes(count: int) -> None:
+        async with asyncio.timeout(60):
+            while len(pool._children) != count or pool._replacing:  # noqa: ASYNC110 - the pool has no event for this
+                await asyncio.sleep(0.01)
+
+    assert len(pool._children) == 1
+    hung = [asyncio.create_task(handlers.call_undo(undo_of("odd.plain", "hang", 200_000), Source())) for _ in range(3)]
+    try:
+        await wait_for_processes(2)
+        for each in hung:
+            each.cancel()
+        await asyncio.wait(hung)
+        await wait_for_processes(1)
+        assert isinstance(await handlers.call_undo(undo_of("odd.plain", "none"), Source()), Succeeded)
+    finally:
         await pool.close()
 
 

@@ -1,4 +1,4 @@
-"""The dispatcher keeps order within a workflow, bounds total concurrency, and commits only finished work."""
+"""The dispatcher keeps order within a sequence, bounds total concurrency, and commits only finished work."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ class DispatcherRig:
             await asyncio.sleep(0)
 
 
-async def test_commands_of_one_workflow_follow_one_another_and_others_run_beside_them() -> None:
+async def test_retries_of_one_workflow_follow_one_another_and_others_run_beside_them() -> None:
     harness = DispatcherRig()
     await harness.put(delivery("a", 1), delivery("a", 2), delivery("b", 3))
     assert harness.begun == [("a", 1), ("b", 3)]
@@ -72,6 +72,19 @@ async def test_commands_of_one_workflow_follow_one_another_and_others_run_beside
     assert harness.dispatcher.open == 2
     await harness.end(2)
     await harness.end(3)
+    assert harness.dispatcher.open == 0
+
+
+async def test_first_attempts_run_side_by_side_unless_they_repeat_a_batch_or_lock_rows() -> None:
+    harness = DispatcherRig()
+    batch = run_of(entry("s1", attempt=0), entry("s2", attempt=0))
+    single = run_of(entry("s3", attempt=0))
+    locking = [run_of(entry(step, attempt=0, tool_name=POSTGRES_TRANSACTION)) for step in ("t1", "t2")]
+    await harness.put(*(delivery("a", offset, each) for offset, each in enumerate((batch, single, *locking))))
+    await harness.put(delivery("a", 4, batch))
+    assert harness.begun == [("a", 0), ("a", 1), ("a", 2)]
+    for offset in range(5):
+        await harness.end(offset)
     assert harness.dispatcher.open == 0
 
 

@@ -12,7 +12,7 @@ from tests.support.call_counter import Calls
 from tests.support.partition_ledger import Ledger, contract_of
 from tests.support.plan_builders import LANES, begin, book, booking, commanded, covering, did, fail, ids, ledger
 
-from amends.processors.planning.batches import BOUNDS, UNDO_BATCH_MAX
+from amends.processors.planning.batches import LANE_BATCHES_MAX, TOOL_BATCHES_MAX, UNDO_BATCH_MAX
 from amends.schemas.commands import UndoCommand
 from amends.schemas.contract import Contract, Effect, Idempotency
 from amends.schemas.facts import Decision, Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
@@ -205,17 +205,17 @@ def test_running_undos_stay_within_the_tool_and_lane_limits() -> None:
     on = ledger()
     on.start()
     same = contract_of("same")
-    for number in range(3 * BOUNDS.of_lane):
+    for number in range(3 * LANE_BATCHES_MAX):
         did(on, f"s{number}", [f"id-{number}"], contract=same if number % 2 else contract_of(f"t{number}"))
     fail(on)
     first = commanded(on)
-    assert len(first) == BOUNDS.of_lane
-    assert sum(1 for run in first if int(run[0][1:]) % 2) == BOUNDS.of_tool
+    assert len(first) == LANE_BATCHES_MAX
+    assert sum(1 for run in first if int(run[0][1:]) % 2) == TOOL_BATCHES_MAX
     for run in first:
-        on.undo(run[0], UndoStatus.STARTED)
-    assert len(commanded(on)) == BOUNDS.of_lane
-    on.undo(first[0][0], UndoStatus.UNDONE)
-    assert len(commanded(on)) == BOUNDS.of_lane + 1
+        on.undo(run[0], UndoStatus.STARTED, owner=run[0])
+    assert len(commanded(on)) == LANE_BATCHES_MAX
+    on.undo(first[0][0], UndoStatus.UNDONE, owner=first[0][0])
+    assert len(commanded(on)) == LANE_BATCHES_MAX + 1
 
 
 # --- windows ----------------------------------------------------------------------------------------------------------
