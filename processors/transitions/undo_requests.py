@@ -10,14 +10,14 @@ from __future__ import annotations
 from amends.processors.aggregate import status_shards
 from amends.processors.aggregate.cut_off_calls import has_returned
 from amends.processors.aggregate.workflow import Workflow
-from amends.processors.model.state.base import truncate_text
+from amends.processors.model.state.base import NOWHERE, truncate_text
 from amends.processors.model.state.header import FINISHING, RUNNING, SUCCEEDED, Header
 from amends.processors.model.state.step import ABSENT, ATTEMPT_SUCCEEDED, NO_EFFECT, PRESENT, Step
 from amends.processors.model.state.undo import UNDO_LOSS
 from amends.processors.model.step_queries import call_status
 from amends.processors.model.undo_window import closes_at_ms
 from amends.processors.transitions import rollback, undo_order
-from amends.processors.transitions.failure_policy import is_pivot
+from amends.processors.transitions.failure_policy import has_failed, is_pivot
 from amends.schemas.attributes.undo_requests import (
     AGAIN,
     CHECKS,
@@ -32,10 +32,12 @@ from amends.schemas.attributes.undo_requests import (
     OLDER_TASKS,
     UNDO_REQUEST,
 )
+from amends.schemas.attributes.workflows import SILENT_SINCE
 from amends.schemas.contract import Effect, stays_after_undo
 from amends.schemas.facts import Origin, Resolution, WorkflowEvent
 from amends.schemas.rules.parent_child import int_attribute
 from amends.schemas.rules.undo_requests import (
+    ASK,
     CALLS_MAX,
     CLEAR,
     CONFIRM,
@@ -59,11 +61,15 @@ def apply_notes(workflow: Workflow, event: WorkflowEvent) -> None:
 
 
 def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
-    """Apply an intent, a withdrawal or a confirmation."""
+    """Apply a question, an intent, a withdrawal or a confirmation."""
     if not workflow.header.undo_request.undo_for_ms:
         return
     status_shards.subscribe(workflow, event)
     kind = event.attributes[UNDO_REQUEST]
+    workflow.update_header(fenced_offset=offset)
+    if kind == ASK:
+        _apply_question(workflow, event, offset)
+        return
     if NEWER_TASK in event.attributes:
         _follow_newer_task(workflow, event, offset, at_ms)
     elif kind == CONFIRM:
@@ -74,8 +80,16 @@ def apply_request(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: 
     if kind == INTEND:
         checks = CHECKS_JSON.decode(event.attributes[CHECKS])
         intent = Intent(intent.first_offset if intent else offset, offset, at_ms, checks, {})
-    workflow.update_header(fenced_offset=offset)
     workflow.update_undo_request(intent=intent if kind == INTEND else None)
+
+
+def _apply_question(workflow: Workflow, event: WorkflowEvent, offset: int) -> None:
+    """Have a turn's owner send a heartbeat, or note that it has sent none."""
+    silent_since = int_attribute(event, SILENT_SINCE)
+    if silent_since == NOWHERE:
+        workflow.update_header(asked_offset=offset)
+    elif workflow.header.armed_offset < silent_since and not has_failed(workflow):
+        workflow.update_undo_request(silent_since=silent_since)
 
 
 def apply_finding(workflow: Workflow, answer: Resolution) -> None:
@@ -107,7 +121,8 @@ def find_intent(header: Header) -> Intent | None:
     intent = header.undo_request.intent
     if intent is None or header.phase not in (RUNNING, FINISHING, SUCCEEDED):
         return None
-    return intent if _is_job(header) or (_is_at_rest(header) and header.armed_offset < intent.first_offset) else None
+    is_idle = _is_at_rest(header) or _is_silent(header)
+    return intent if _is_job(header) or (is_idle and header.armed_offset < intent.first_offset) else None
 
 
 def _is_job(header: Header) -> bool:
@@ -116,6 +131,10 @@ def _is_job(header: Header) -> bool:
 
 def _is_at_rest(header: Header) -> bool:
     return header.phase is SUCCEEDED or header.current_stop is not None
+
+
+def _is_silent(header: Header) -> bool:
+    return header.phase is RUNNING and header.armed_offset < header.undo_request.silent_since
 
 
 def _confirm(workflow: Workflow, event: WorkflowEvent, offset: int, at_ms: int) -> None:
@@ -167,10 +186,10 @@ def accept_staying_calls(workflow: Workflow, by: str) -> None:
 
 
 def build_offer(workflow: Workflow, *, is_asked: bool) -> Offer | None:
-    """Return the offer of a workflow that has consented. While it runs, only a job that `is_asked` has one."""
+    """Return the offer of a workflow that has consented. While it runs, it must be silent or a job that `is_asked`."""
     header = workflow.header
     is_running = not (_is_at_rest(header) or workflow.is_rolled_back)
-    if is_running and not (is_asked and _is_job(header)):
+    if is_running and not (_is_silent(header) or (is_asked and _is_job(header))):
         return None
     steps = [workflow.steps[number] for _, number in workflow.order]
     steps = [it for it in steps if it.effect is not NO_EFFECT and it.origin is not Origin.EXISTED]

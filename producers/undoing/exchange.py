@@ -12,12 +12,15 @@ from amends.producers.undoing.turns import Flow, LookUp
 from amends.producers.undoing.work import RefusedError, Request
 from amends.schemas._record import replace
 from amends.schemas.attributes.undo_requests import OFFER
+from amends.schemas.attributes.workflows import SILENT_SINCE
 from amends.schemas.commands import StatusRecord
-from amends.schemas.rules.undo_requests import CONFIRM, build_request
+from amends.schemas.rules.ownership import ANSWER_MS
+from amends.schemas.rules.undo_requests import ASK, CONFIRM, build_request
 from amends.tools.errors import AmendsError
 
 LOOK_AGAIN_MS = 1_000
 """A lookup replaces a status record that was missed, and makes a new processor send the dry checks again."""
+POLL_MS = 200
 
 
 class Acceptance(StrEnum):
@@ -62,7 +65,7 @@ class Exchange:
         return failure
 
     def await_status(
-        self, task: StatusRecord, offset: int, is_done: Callable[[StatusRecord], bool]
+        self, task: StatusRecord, offset: int, is_done: Callable[[StatusRecord], bool] = lambda _: True
     ) -> Flow[StatusRecord]:
         """Return a task's status as of the event at `offset` once it `is_done`, or else when the time is up."""
         left_ms = 1
@@ -76,6 +79,21 @@ class Exchange:
             if heard is not None:
                 task = heard
         return task
+
+    def await_offer(self, task: StatusRecord) -> Flow[None]:
+        """Ask a turn's owner for a heartbeat, and refuse unless the turn comes to rest or its owner stays silent."""
+        asked = yield from self.write(task, ASK, {})
+        task = yield from self.await_status(task, asked)  # the owner hears the question only from the processor
+        until_ms = (yield ReadClock()).elapsed_ms + ANSWER_MS
+        while (yield ReadClock()).elapsed_ms < until_ms:
+            yield from self.pause(POLL_MS, self._request.within_ms)
+            task = (yield LookUp(task.workflow_id)) or task
+            if OFFER in task.attributes:
+                return
+        offset = yield from self.write(task, ASK, {SILENT_SINCE: str(asked)})
+        task = yield from self.await_status(task, offset)
+        if OFFER not in task.attributes:
+            raise RefusedError("busy")
 
     def pause(self, pause_ms: int, within_ms: int) -> Flow[None]:
         if (yield ReadClock()).elapsed_ms >= self._began_ms + within_ms:

@@ -14,10 +14,10 @@ from amends.producers.undoing.calls import Finding
 from amends.producers.undoing.checking import Checking
 from amends.producers.undoing.decisions import Action, Checked, Refusal, decide_after_checks, decide_before_checks
 from amends.producers.undoing.dry_checks import is_relied_on, may_have_disturbed
-from amends.producers.undoing.exchange import LOOK_AGAIN_MS, Acceptance, Exchange
+from amends.producers.undoing.exchange import LOOK_AGAIN_MS, POLL_MS, Acceptance, Exchange
 from amends.producers.undoing.receipts import Receipt
 from amends.producers.undoing.turns import Flow
-from amends.producers.undoing.work import RefusedError, Work, require_offer
+from amends.producers.undoing.work import RefusedError, RunningError, Work, require_offer
 from amends.schemas.attributes.jobs import REVOKED
 from amends.schemas.attributes.undo_requests import AGAIN, CHECKS, EDITED, INTENT_OFFSET, OLDER_TASKS
 from amends.schemas.commands import Phase, StatusRecord
@@ -25,7 +25,7 @@ from amends.schemas.rules.undo_requests import CONFIRM, INTEND, OLDER_TASKS_JSON
 from amends.tools.errors import LedgerUnavailable, LedgerUncertain
 
 STOP_WAITS_MS = 2_000
-"""How long a request waits for a running turn, which its user may have just stopped."""
+"""How long a request waits for a later turn that is running, which its user may have just stopped."""
 INDEX_LAG_MS = 20
 TOOLS_LENGTH_MAX = 100
 """How many characters name the tools of an older task, so that a thousand tasks fit into one event."""
@@ -88,10 +88,12 @@ class Undoing:
         while True:
             try:
                 return (yield from self._work.read())
+            except RunningError as running:
+                yield from self._exchange.await_offer(running.task)
             except RefusedError as refused:
                 if str(refused) != "busy":
                     raise
-            yield from self._exchange.pause(STOP_WAITS_MS // 10, min(STOP_WAITS_MS, self._request.within_ms))
+                yield from self._exchange.pause(POLL_MS, min(STOP_WAITS_MS, self._request.within_ms))
 
     def _prepare(self) -> Flow[bool]:
         """Announce and check the undo. Return whether to confirm it, and not to begin again."""
@@ -163,7 +165,7 @@ class Undoing:
         if older:
             attributes[OLDER_TASKS] = OLDER_TASKS_JSON.encode(self._list_older(older))
         offset = yield from self._exchange.write(newest, CONFIRM, attributes)
-        status = yield from self._exchange.await_status(newest, offset, lambda _: True)
+        status = yield from self._exchange.await_status(newest, offset)
         if status.workflow_offset != newest.workflow_offset:
             raise RefusedError("replaced")
         if status.folded_to < offset:  # the rollback may yet begin

@@ -56,6 +56,14 @@ class RefusedError(Exception):
     """Its argument is the `Receipt.refusal`."""
 
 
+class RunningError(RefusedError):
+    """A task that the request covers has no offer yet, because it runs or has been killed."""
+
+    def __init__(self, task: StatusRecord) -> None:
+        super().__init__("busy")
+        self.task = task
+
+
 class Work:
     """What one request has read. Its flows raise RefusedError.
 
@@ -402,6 +410,8 @@ def _find_thread(workflow_id: str, offer: Offer | None) -> str:
 
 def require_offer(task: StatusRecord) -> Offer:
     if (offer := read_offer(task)) is None:
+        if task.phase is Phase.RUNNING:
+            raise RunningError(task)
         raise RefusedError("busy" if task.phase in _OPEN else "no_consent")
     return offer
 
@@ -418,7 +428,9 @@ def _may_go_on(task: StatusRecord) -> bool:
 
 
 def _is_running(task: StatusRecord) -> bool:
-    return task.phase in _OPEN and read_offer(task) is None
+    """Return whether a turn may be running. One that is only silent may wake, and rely on earlier work."""
+    offer = read_offer(task)
+    return offer.is_running if offer else task.phase in _OPEN
 
 
 def _find_answer(message_id: str, tasks: list[StatusRecord]) -> StatusRecord | None:
@@ -426,7 +438,7 @@ def _find_answer(message_id: str, tasks: list[StatusRecord]) -> StatusRecord | N
     for task in reversed(tasks):
         if (offer := read_offer(task)) and offer.message == shorten(message_id):
             return task
-    return next(filter(_is_running, tasks), None)
+    return next((it for it in tasks if it.phase in _OPEN and not read_offer(it)), None)
 
 
 def _is_further_message(task: StatusRecord, own: StatusRecord) -> bool:

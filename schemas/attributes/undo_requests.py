@@ -26,7 +26,7 @@ OBJECTION = declare("objection", "WorkflowEvent WorkflowEcho", TEXT, "0.8.0")
 """Why the work was rejected, in words for the next model."""
 
 UNDO_REQUEST = declare("undo_request", "WorkflowEvent", TEXT, "0.8.0")
-"""The HEARTBEAT is the application's `intent`, `withdrawal` or `confirmation`, and only the last begins a rollback."""
+"""The HEARTBEAT is an application's `question`, `intent`, `withdrawal` or `confirmation`, which alone undoes work."""
 
 CHECKS = declare("checks", "WorkflowEvent", JSON, "0.8.0")
 """On an intent, what each step's dry check is told, by step id.

@@ -15,7 +15,8 @@ whose owner was killed continues within seconds, and one whose owner is alive is
 nothing else, so a reader of the ledger knows an accepted STARTED by a later event of its instance.
 
 Silence can mislead, as when the owner is frozen. An owner that has been replaced therefore stops at its next call, and
-its successor waits for the outcome of a call in progress.
+its successor waits for the outcome of a call in progress. For the same reason, so short a silence never fails a
+workflow: only its lease does. An Undo asks in the same way (`schemas.rules.undo_requests`), but has the user's word.
 """
 
 from __future__ import annotations

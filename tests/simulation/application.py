@@ -15,7 +15,7 @@ from random import Random
 from typing import Any
 
 from tests.simulation import diary
-from tests.simulation.agents import LedgerReader, as_write
+from tests.simulation.agents import AgentProcess, LedgerReader, as_write
 from tests.simulation.decoding import decoded
 from tests.simulation.pipeline import Pipeline
 from tests.simulation.scripts import Script
@@ -100,12 +100,19 @@ class Client(LedgerReader):
 class Application:
     """Starts clicks when a workflow comes to rest, and their rivals when an undo is announced."""
 
-    def __init__(self, pipeline: Pipeline, scripts: Sequence[Script], resume: Callable[[Script], None]) -> None:
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        scripts: Sequence[Script],
+        resume: Callable[[Script], None],
+        agents: Sequence[AgentProcess],
+    ) -> None:
         self.clicks: dict[str, Click] = {}  # by the `by` of their events
         self.relied_on: list[tuple[StatusRecord, str, int]] = []  # a turn, the one that builds on it, and until when
         self._pipeline = pipeline
         self._scripts = {script.workflow_id: script for script in scripts}
         self._resume = resume
+        self._agents = agents
         self._rng = Random()
         self._clients: list[Client] = []
         self._seen: set[tuple[object, ...]] = set()
@@ -146,6 +153,9 @@ class Application:
             self._maybe(0.4, self._click, task, after_ms + 8_000)
         elif self._pipeline.mix.thread:
             self._maybe(0.1, self._click, task, 0)
+            if self._pipeline.mix.undoes_silent_turns and task.phase is Phase.RUNNING:
+                self._maybe(0.6, self._kill_and_click, task, rng.choice((20, 50, 200)))
+                self._maybe(0.8, self._click_if_running, task, 700)
         else:  # a job can be undone while it runs
             self._maybe(0.3, self._click, task, rng.choice((0, 50, 200, 1_900)))
 
@@ -182,6 +192,20 @@ class Application:
             runs = frozenset((each.workflow_id, each.workflow_offset) for each in (work.own, *work.tasks))
             pipeline.diary.receipts.append(diary.Receipt(runs, click.began_ms, clock.wall_ms()))
         pipeline.schedule.log(name, f"is told: {click.receipt}")
+
+    def _kill_and_click(self, name: str, task: StatusRecord) -> Flow[None]:
+        """Kill a turn's agent before the click, because a random kill seldom leaves time for one within the lease."""
+        for agent in self._agents:
+            if agent.script.workflow_id == task.workflow_id and agent.alive and not agent.over:
+                self._pipeline.schedule.log(agent.name, "is killed")
+                self._pipeline.schedule.kill(agent)
+        yield from self._click_if_running(name, task)
+
+    def _click_if_running(self, name: str, task: StatusRecord) -> Flow[None]:
+        """Undo a turn that takes long, because its agent is killed, frozen or in a slow call."""
+        latest = yield ReadLastStatus(task.workflow_id)
+        if latest and latest.phase is Phase.RUNNING and not rules.read_offer(latest):
+            yield from self._click(name, task)
 
     def _send_message(self, name: str, task: StatusRecord) -> Flow[None]:
         """Begin a turn as `protect` does: join the thread, withdraw an intent, and rely on what is not being undone."""

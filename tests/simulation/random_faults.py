@@ -92,6 +92,7 @@ class FaultMix:
     first_try_lands: float = 0.0  # a client's first try lands, and its own retry is refused
     has_application: bool = False  # it takes finished work back
     dying_callers: float = 0.0  # how often a click's process dies, at any of its operations
+    undoes_silent_turns: bool = False  # users also press Undo under turns that run, or have just been killed
     keeps_later_turns: bool = False  # a click without `later` passes `keep_later`
     thread: str = ""  # the key of the thread whose turns the root workflows are
     is_beside_0_5: bool = False  # agents and compensators write what those of 0.5.0 did

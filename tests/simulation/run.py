@@ -142,6 +142,7 @@ LAYERS |= {"cut-off calls": 0.9, "defaults": 0.85}
 LAYERS |= {"lagging checks": 0.3, "new ids": 0.2}
 LAYERS |= {"long undos": 0.08}
 LAYERS |= {"side by side": 0.9, "many calls": 0.05}
+LAYERS |= {"silent turns": 0.5}
 """The features that a seed can add to its fault family, with their probabilities. They are drawn in this order.
 
 Each layer then has its own random stream. A stream's label seeds it, so changing a label, even one that differs from
@@ -163,7 +164,7 @@ SINCE |= dict.fromkeys(("choices", "transactions", "lapses"), 10_000_000_000)
 SINCE |= dict.fromkeys(("older turns", "cut-off calls"), 11_000_000_000)
 SINCE |= {"defaults": 17_100_400_000}
 SINCE |= dict.fromkeys(("side by side", "many calls"), 17_104_000_000)
-SINCE |= dict.fromkeys(("lagging checks", "new ids", "long undos"), 19_000_000_000)
+SINCE |= dict.fromkeys(("lagging checks", "new ids", "long undos", "silent turns"), 19_000_000_000)
 """The first seed that can draw each layer.
 
 Start a new layer above all regression seeds, so that they keep their runs.
@@ -226,6 +227,7 @@ def draw_scenario(
         if "long undos" in layers:
             scripts = [as_lasting_turn(script) for script in scripts]
         mix.has_application = True
+        mix.undoes_silent_turns = "silent turns" in layers
         mix.thread = "chat" if mix.keeps_later_turns or mix.dying_callers else consent.choice(("", "chat"))
         mix.concurrent_writes = consent.choice((0.0, 0.5))
         layers = (layers | {"shards"}) - {"retention"}  # lookups need a shard, and the ledger must outlast `undo_for`
@@ -432,7 +434,7 @@ class Run:
         self.operator = Operator(self.pipeline, self.knowledge_by_id)
         self.bulk_operator: BulkRollbackOperator | None = None
         self.pausing_operator: PausingOperator | None = None
-        self.application = Application(self.pipeline, scenario.scripts, partial(self._begin, resumes=True))
+        self.application = Application(self.pipeline, scenario.scripts, partial(self._begin, resumes=True), self.agents)
         self._names = 10
         jobs = [script.workflow_id for script in scenario.scripts if scenario.mix.retries_jobs]
         start = partial(self._begin, resumes=False)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from enum import IntEnum
 from typing import NamedTuple
 
-from amends.processors.model.state.base import Row
+from amends.processors.model.state.base import NOWHERE, Row
 from amends.schemas.rules.undo_requests import Intent
 
 
@@ -48,3 +48,4 @@ class UndoRequest(Row):
     is_edited: bool = False
     order: UndoOrder | None = None
     withheld_for: str = ""  # why later work may rely on its calls (`Danger.RELIED_ON`)
+    silent_since: int = NOWHERE  # the offset of a question to the turn's owner, once its time to answer has passed

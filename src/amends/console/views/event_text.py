@@ -39,7 +39,7 @@ from amends.schemas.rules.lookups import parse_lookup
 from amends.schemas.rules.operator_actions import Action, action_of
 from amends.schemas.rules.record_names import declared_ids
 from amends.schemas.rules.threads import parse_report
-from amends.schemas.rules.undo_requests import CONFIRM, INTEND, WITHDRAW
+from amends.schemas.rules.undo_requests import ASK, CONFIRM, INTEND, WITHDRAW
 
 CHOICE_CHARACTERS_MAX = 500
 
@@ -75,7 +75,12 @@ _WORKFLOW = {
     WorkflowStatus.ROLLBACK_REQUESTED: "rollback requested",
     WorkflowStatus.CHILD_CLOSED: "child workflow replied",
 }
-_UNDO_REQUEST = {INTEND: "undo announced", WITHDRAW: "undo withdrawn by a new message", CONFIRM: "undo requested"}
+_UNDO_REQUEST = {
+    ASK: "undo asks whether the agent is alive",
+    INTEND: "undo announced",
+    WITHDRAW: "undo withdrawn by a new message",
+    CONFIRM: "undo requested",
+}
 CLOSED_AS = {
     "": "",
     "RUNNING": "destroyed data that cannot be restored",
