@@ -258,6 +258,9 @@ class CallUndo(Struct, frozen=True):
 
     The result is `NotBegun` if the handler cannot start within `begin_within_ms`, and `Uncertain` if it is still
     running after `end_within_ms`.
+
+    With `following`, the handler is asked to run the first few of those undos too, atomically with its own. It reports
+    them as `ALSO_UNDONE`. A permanent refusal then only means that it must be called without them.
     """
 
     command: UndoCommand
@@ -265,6 +268,7 @@ class CallUndo(Struct, frozen=True):
     begin_within_ms: int
     end_within_ms: int
     owner: str = ""
+    following: tuple[UndoEntry, ...] = ()
 
 
 class AskVerify(Struct, frozen=True):

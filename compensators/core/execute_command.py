@@ -17,6 +17,8 @@ A batch continues as long as each undo closes. With `at_once`, all its undos are
 ownership check, and those that are owned but not reached are RELEASED. In such a batch, the first attempt of an undo
 that is safe to repeat does not make the next undo wait for the acknowledgement of its outcome. All outcomes are
 acknowledged before the command finishes.
+
+The first attempts of consecutive PostgreSQL transactions in such a batch are offered to their handler together.
 """
 
 from __future__ import annotations
@@ -50,8 +52,9 @@ from amends.compensators.core.idempotency_registry import (
 )
 from amends.compensators.core.ownership import CLOSING, Lost, Owned, OwnershipResult, Released, check_undo_ownership
 from amends.compensators.core.reconciliation import decide_probe, decide_resend
-from amends.compensators.core.undo_attempt import ClaimedAttempt, run_undo_attempt
+from amends.compensators.core.undo_attempt import ClaimedAttempt, run_undo_attempts
 from amends.schemas.commands import Command, ProbeCommand, ResendCommand, UndoCommand, UndoEntry
+from amends.schemas.contract import POSTGRES_TRANSACTION
 from amends.schemas.facts import UndoEvent, UndoStatus
 
 _SETTLED_AS = {
@@ -135,8 +138,10 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
     sent: list[tuple[ClaimedAttempt, UndoEvent]] = []
     unreached: list[tuple[ClaimedAttempt, str]] = []
     going = True
-    for member, ack in zip(members, acks, strict=True):
-        ownership = _check_ownership(member, ack, events)
+    outcomes: list[UndoEvent] = []  # of the next members
+    offered = len(members)
+    checked = [(member, _check_ownership(member, ack, events)) for member, ack in zip(members, acks, strict=True)]
+    for place, (member, ownership) in enumerate(checked):
         match ownership:
             case Lost():
                 ends.append((member.entry.tool_name, "lost"))
@@ -144,19 +149,37 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
             case Released(reason=reason):
                 unreached.append((member, reason))
                 going = False
-            case Owned() if going:
-                outcome = yield from run_undo_attempt(member, started_at_ms)
+            case Owned() if going or outcomes:
+                if not outcomes:
+                    following = _list_joinable(checked[place : place + offered])[1:]
+                    outcomes = yield from run_undo_attempts(member, started_at_ms, *following)
+                    offered = 2 * len(outcomes)  # so that little work is tried in vain
+                outcome = outcomes.pop(0)
                 going = outcome.status in CLOSING
                 sent.append((member, outcome))
                 yield Send((outcome,))
                 # If the next handler always hangs or ends the process, it must not cost this undo all its attempts.
-                if member.entry.attempt > 0 or not can_repeat_later(member.entry):
+                if not outcomes and (member.entry.attempt > 0 or not can_repeat_later(member.entry)):
                     yield from _record_outcomes(sent, ends)
             case Owned():
                 unreached.append((member, "an earlier undo in the batch did not close"))
     yield from _record_outcomes(sent, ends)
     yield from _release(unreached, ends)
     return going
+
+
+def _list_joinable(checked: list[tuple[ClaimedAttempt, OwnershipResult]]) -> list[UndoEntry]:
+    """Return the leading undos that one database transaction may run: owned first attempts on the same terms."""
+    first = checked[0][0].entry
+    joinable = []
+    for member, ownership in checked:
+        entry = member.entry
+        is_first = not (entry.generation or entry.attempt or entry.forced)
+        is_alike = entry.arguments == first.arguments and entry.lease_ms == first.lease_ms
+        if not (entry.handler == POSTGRES_TRANSACTION and isinstance(ownership, Owned) and is_first and is_alike):
+            break
+        joinable.append(entry)
+    return joinable
 
 
 def _check_ownership(

@@ -89,6 +89,7 @@ from amends.schemas.attributes.undos import (
 from amends.schemas.commands import UndoCommand, UndoEntry
 from amends.schemas.contract import Idempotency
 from amends.schemas.facts import CHANGED_SINCE, REQUEST_NOT_ALLOWED, Failure, UndoEvent, UndoStatus
+from amends.tools._warned_answers import ALSO_UNDONE
 
 _DIFFERS_AFTER_RESTORE = Failure(
     CHANGED_SINCE,
@@ -155,7 +156,28 @@ class ClaimedAttempt(Struct, frozen=True):
         )
 
 
-def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEvent]:
+def run_undo_attempts(member: ClaimedAttempt, started_at_ms: int, *following: UndoEntry) -> Steps[list[UndoEvent]]:
+    """Run an attempt, and return its outcome and then those of the `following` undos that its handler took along.
+
+    They commit together, so one `verify` speaks for all. Without an answer, any of them may have been undone.
+    """
+    outcome = yield from _run_attempt(member, started_at_ms, following)
+    if not following:
+        return [outcome]
+    if outcome.status is UndoStatus.FAILED and not outcome.retryable:
+        return (yield from run_undo_attempts(member, started_at_ms))
+    attributes = dict(outcome.attributes)
+    evidence = attributes.pop(ALSO_UNDONE, "").splitlines()
+    if outcome.status is UndoStatus.UNKNOWN:
+        attributes.pop(REPORTED_DONE, None)  # it is not true of all, and these undos are safe to repeat
+        evidence = [outcome.evidence] * len(following)
+    outcomes = [replace(outcome, attributes=attributes)]
+    for entry, text in zip(following, evidence, strict=False):
+        outcomes.append(replace(outcomes[0], step_id=entry.step_id, tool_name=entry.tool_name, evidence=text))
+    return outcomes
+
+
+def _run_attempt(member: ClaimedAttempt, started_at_ms: int, following: tuple[UndoEntry, ...]) -> Steps[UndoEvent]:
     """Run the attempt, whose STARTED was written just after `started_at_ms`, and return its outcome event."""
     entry = member.entry
     # When the lease expires, the processor may grant the next attempt. This one must not be sending then, so the clock
@@ -194,7 +216,8 @@ def run_undo_attempt(member: ClaimedAttempt, started_at_ms: int) -> Steps[UndoEv
         return member.event(UndoStatus.RELEASED, evidence="the idempotency key of an earlier attempt has expired")
     gone_ms = now_ms - started_at_ms
     begin_within_ms = (entry.lease_ms + 1) // 2 - gone_ms
-    result: CallAnswer = yield CallUndo(member.command, entry, begin_within_ms, entry.lease_ms - gone_ms, member.owner)
+    end_within_ms = entry.lease_ms - gone_ms
+    result: CallAnswer = yield CallUndo(member.command, entry, begin_within_ms, end_within_ms, member.owner, following)
     outcome = _as_event(member, result)
     can_check = entry.verify is not None or entry.compares
     if outcome.status in CLOSING and can_check:

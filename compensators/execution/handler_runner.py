@@ -176,6 +176,13 @@ class Handlers:
         begin_by_ms = now_ms + effect.begin_within_ms
         end_by_ms = now_ms + effect.end_within_ms
         asked = _about_undo(effect, Role.UNDO, effect.entry.handler, begin_by_ms, end_by_ms, effect.owner)
+        if effect.following:
+            reads = (source.past_step(it.started_offset, it.outcome_offset, it.key) for it in effect.following)
+            try:
+                steps = tuple(past.step for past in await asyncio.gather(*reads))
+            except (StepGone, StepOutOfReach) as error:
+                return Refused(exception_to_failure(error))
+            asked = replace(asked, step_running=dataclasses.replace(asked.step_running, _following=steps))
         return cast("CallAnswer", await self._ask(asked, source))
 
     async def ask_verify(self, effect: AskVerify, source: StepSource) -> VerifyAnswer:

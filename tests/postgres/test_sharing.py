@@ -1,8 +1,6 @@
 """A workflow's tag never reaches the write of another user of the same connection, so its undo keeps that write."""
 
 import asyncio
-import shutil
-import socket
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context
@@ -14,9 +12,6 @@ import psycopg_pool
 import pytest
 from tests.postgres.clients import ITEMS, connect, numbers, steps
 
-from amends.local.servers.postgres import without_root
-from amends.local.servers.readiness import wait_for
-from amends.local.supervision.child_process import Child, free_port, make_folder, remove_folder
 from amends.producers import workflow
 
 ROUNDS = 5
@@ -33,33 +28,6 @@ def outside(coroutine):
 @pytest.fixture(autouse=True)
 def _items(database):
     database.run(ITEMS)
-
-
-@pytest.fixture(scope="module")
-def pgbouncer(postgres):
-    """The port of a PgBouncer in transaction mode that gives all clients of a database one server connection."""
-    if (program := shutil.which("pgbouncer")) is None:
-        pytest.skip("pgbouncer is not on the PATH")
-    folder, port = make_folder("pgbouncer"), free_port()
-    folder.chmod(0o755)
-    (folder / "pgbouncer.ini").write_text(
-        f"[databases]\n* = host=127.0.0.1 port={postgres.port} user=postgres\n"
-        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
-        "pool_mode = transaction\ndefault_pool_size = 1\n"
-    )
-
-    def is_listening():
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    with (folder / "log").open("wb") as log:
-        child = Child(without_root([program, "pgbouncer.ini"]), stdout=log, folder=folder)
-    try:
-        assert wait_for(is_listening, alive=lambda: child.alive, deadline_ms=60_000), (folder / "log").read_text()
-        yield port
-    finally:
-        child.kill()
-        remove_folder(folder)
 
 
 @pytest.mark.parametrize("name", ["psycopg", "psycopg2", "asyncpg"])

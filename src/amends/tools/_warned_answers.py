@@ -11,6 +11,9 @@ from dataclasses import dataclass, field
 
 from amends.tools.answers import InUse, Undone
 
+ALSO_UNDONE = "also_undone"
+"""The evidence of each of the `_following` steps that an undo has taken along, one per line. It reaches no ledger."""
+
 
 @dataclass(frozen=True, slots=True)
 class UndoneWithWarnings(Undone):

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
+from threading import Timer
 from typing import Any
 
 from amends.integrations._extras import needs_extra
@@ -15,6 +17,11 @@ with needs_extra("postgres"):
     from psycopg import sql
 
 Database = psycopg.Connection[tuple[Any, ...]]
+
+KEEP_S = 1
+"""How long an idle connection stays open. DROP DATABASE waits five seconds for other sessions."""
+
+_kept: dict[tuple[int, str], tuple[Database, Timer]] = {}  # by process and URL
 
 _REJECTIONS = (
     "password authentication failed",
@@ -48,23 +55,46 @@ class DatabaseError(Exception):
 
 
 @contextmanager
-def connect(url: str) -> Iterator[Database]:
-    """Connect in autocommit mode, outside any workflow. Raises DatabaseError, also for errors inside the block."""
-    with exempt():
-        try:
-            database = psycopg.connect(
-                url, autocommit=True, prepare_threshold=None, connect_timeout=10, client_encoding="utf8"
-            )
-        except psycopg.Error as error:  # a malformed URL makes its message quote a part of the password
-            other = "the URL is invalid" if isinstance(error, psycopg.ProgrammingError) else "the connection failed"
-            cause = next((f"the error has {each!r}" for each in _CAUSES if each in str(error)), other)
-            is_outage = is_unavailable(error) and not any(each in str(error) for each in _REJECTIONS)
-            raise DatabaseError(f"cannot connect to PostgreSQL: {cause}", is_outage=is_outage) from None
-        try:
-            with database:
-                yield database
-        except psycopg.Error as error:
-            raise DatabaseError(describe(error), is_outage=is_unavailable(error)) from None
+def connect(url: str, *, keeps: bool = False) -> Iterator[Database]:
+    """Connect in autocommit mode, outside any workflow. Raises DatabaseError, also for errors inside the block.
+
+    Args:
+        keeps: Unless the block raises, leave the connection to the next one, because a new session fills its caches
+            slowly. The block must leave no state in the session.
+    """
+    try:
+        with exempt(), ExitStack() as closing:
+            database = closing.enter_context((_take_kept(url) if keeps else None) or _open(url))
+            yield database
+            if keeps:
+                closing.pop_all()
+                timer = Timer(KEEP_S, database.close)
+                timer.daemon = True
+                timer.start()
+                _kept[os.getpid(), url] = database, timer
+    except psycopg.Error as error:
+        raise DatabaseError(describe(error), is_outage=is_unavailable(error)) from None
+
+
+def _take_kept(url: str) -> Database | None:
+    """Return the kept connection, unless its timer, the server or a pooler has closed it."""
+    with suppress(KeyError, psycopg.Error):
+        database, timer = _kept.pop((os.getpid(), url))
+        timer.cancel()
+        timer.join()
+        database.execute("select")
+        return database
+    return None
+
+
+def _open(url: str) -> Database:
+    try:
+        return psycopg.connect(url, autocommit=True, prepare_threshold=None, connect_timeout=10, client_encoding="utf8")
+    except psycopg.Error as error:  # a malformed URL makes its message quote a part of the password
+        other = "the URL is invalid" if isinstance(error, psycopg.ProgrammingError) else "the connection failed"
+        cause = next((f"the error has {each!r}" for each in _CAUSES if each in str(error)), other)
+        is_outage = is_unavailable(error) and not any(each in str(error) for each in _REJECTIONS)
+        raise DatabaseError(f"cannot connect to PostgreSQL: {cause}", is_outage=is_outage) from None
 
 
 def describe(error: psycopg.Error) -> str:

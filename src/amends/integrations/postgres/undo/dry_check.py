@@ -13,7 +13,8 @@ from __future__ import annotations
 
 from amends.integrations.postgres.database import Database
 from amends.integrations.postgres.undo.restore import Decisions, prepare_restore, restore
-from amends.integrations.postgres.undo.tables import ConflictError
+from amends.integrations.postgres.undo.tables import ConflictError, has_tag
+from amends.integrations.postgres.undo.together import restore_together
 from amends.schemas.rules.undo_requests import DryCheck
 
 
@@ -24,13 +25,19 @@ def try_undos(database: Database, tags: list[str], check: DryCheck) -> list[str]
     put_back = {}
     repeatable: set[str] = set()
     written = {"another service"} if check.has_other_services else set()
-    for tag in tags:
+    offered = len(tags)
+    while tags:
+        tag = tags[0]
+        group, restored = restore_together(view, tags[:offered], decisions)
         try:
-            comparison = restore(view, tag, decisions).comparison
+            restored = restored or restore(view, tag, decisions)
         except ConflictError as conflict:
             conflict.tag = tag
             raise
-        database.execute(f"update amends.closed set is_undone = true, remainder = null where tag = '{tag}'")
+        database.execute(f"update amends.closed set is_undone = true, remainder = null where {has_tag(group)}")
+        tags = tags[len(group) :]
+        offered = 2 * len(group) if restored.is_plain else 1  # so that little work is tried in vain
+        comparison = restored.comparison
         if comparison.put_back:
             put_back[tag] = comparison
         else:

@@ -7,6 +7,7 @@ import logging
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from itertools import takewhile
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from amends.integrations.postgres.settings import URL, load_urls
@@ -14,7 +15,7 @@ from amends.schemas.attributes.undo_requests import CULPRIT, FINDING
 from amends.schemas.later_updates import pack_evidence, unpack_evidence
 from amends.schemas.rules.undo_requests import CHANGED, FINAL, DryCheck
 from amends.tools import Step, current_step
-from amends.tools._warned_answers import InUseWithWarnings, UndoneWithWarnings
+from amends.tools._warned_answers import ALSO_UNDONE, InUseWithWarnings, UndoneWithWarnings
 from amends.tools.answers import (
     Absent,
     AlreadyUndone,
@@ -49,6 +50,7 @@ set local statement_timeout = 0; set local lock_timeout = '20s'; set local idle_
 _PRUNED = "the database no longer has the log of this transaction"
 _PUT_BACK = "its rows had been put back outside any workflow"
 """The evidence of such an undo. Until then, it is a dry check's mark in `remainder`."""
+_NOT_TOGETHER = NotUndone("the transactions must be undone one by one", retryable=False)
 _CHOICES = 'To restore only the rows without a conflict, use edit-args with {"skip_conflicts": true}'
 
 
@@ -58,8 +60,8 @@ class _Log(NamedTuple):
     rows: int
     is_undone: bool
     remainder: str | None
-    evidence: str
     may_be_pruned: bool
+    evidence: str
     warnings: dict[str, str]  # the attributes that go with `remainder`, or else with `evidence`
 
 
@@ -87,7 +89,7 @@ def undo(
     operator decides on them and the earlier steps, which may hold their last copy, stay as they are.
     `values` has what to restore instead of the log's values, by "table.column".
     """
-    from amends.integrations.postgres.database import DatabaseError, literal
+    from amends.integrations.postgres.database import DatabaseError
     from amends.integrations.postgres.undo.restore import Decisions, prepare_restore, restore
     from amends.integrations.postgres.undo.results import describe_remainder, describe_result
     from amends.integrations.postgres.undo.tables import (
@@ -98,6 +100,8 @@ def undo(
 
     if (check := current_step()._dry_check) is not None:
         return _check_dry(step, check)
+    if following := current_step()._following:
+        return _NOT_TOGETHER if values else _undo_together(step, *following)
     if not isinstance(values := values or {}, dict):
         return InUse('Nothing was restored, because "values" must be an object, such as {"orders.priority": 3}')
     texts = {name: each if isinstance(each, str | None) else json.dumps(each) for name, each in values.items()}
@@ -119,10 +123,7 @@ def undo(
             evidence, warnings = (_PUT_BACK, {}) if restored.comparison.put_back else describe_result(restored)
             if restored.skipped:
                 remainder, warnings = describe_remainder(restored)
-            database.execute(
-                f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
-                f"evidence = {literal(pack_evidence(evidence, warnings))} where tag = '{_tag_of(step)}'"
-            )
+            database.execute(_build_closing(_tag_of(step), pack_evidence(evidence, warnings), remainder))
             is_committing = True
     except ConflictError as conflict:
         advice = [_CHOICES] if may_skip and not isinstance(conflict, DefinitionError) else []
@@ -140,6 +141,45 @@ def undo(
             "the undo of a transaction in workflow %r needs a check: %s", current_step().workflow_id, evidence
         )
     return _answer(Undone(evidence), remainder, warnings)
+
+
+def _undo_together(*offered: Step) -> Undone | NotUndone | Unknown:
+    """Undo the first few of these transactions in one, or else change nothing."""
+    from amends.integrations.postgres.database import DatabaseError
+    from amends.integrations.postgres.undo.restore import Decisions, Restored, prepare_restore
+    from amends.integrations.postgres.undo.results import describe_result
+    from amends.integrations.postgres.undo.together import restore_together
+
+    name = offered[0].input["database"]
+    steps = list(takewhile(lambda it: it.input["database"] == name and "unprotected" not in it.input, offered))
+    if not steps:
+        return _NOT_TOGETHER
+    is_committing = False
+    try:
+        with _closed(*steps) as (database, *logs):
+            waiting = takewhile(lambda pair: _answer_from_log(*pair) is None, zip(steps, logs, strict=True))
+            view = prepare_restore(database)
+            tags, restored = restore_together(view, [_tag_of(step) for step, _ in waiting], Decisions())
+            if restored is None:
+                return _NOT_TOGETHER
+            view.drop()
+            evidence = [describe_result(Restored(log.rows))[0] for log in logs[: len(tags)]]
+            database.execute(";".join(map(_build_closing, tags, evidence)))
+            is_committing = True
+    except DatabaseError as error:
+        failure = Unknown if is_committing else NotUndone
+        return failure(str(error), retry_after=error.retry_after)
+    return UndoneWithWarnings(evidence[0], attributes={ALSO_UNDONE: "\n".join(evidence[1:])})
+
+
+def _build_closing(tag: str, evidence: str, remainder: str | None = None) -> str:
+    """Return the statement that records an undo's result."""
+    from amends.integrations.postgres.database import literal
+
+    return (
+        f"update amends.closed set is_undone = true, remainder = {literal(remainder)}, "
+        f"evidence = {literal(evidence)} where tag = '{tag}'"
+    )
 
 
 def _check_dry(step: Step, check: DryCheck) -> Undone | InUse | NotUndone:
@@ -250,24 +290,29 @@ def _lock_tags(database: Database, newest_first: list[str]) -> None:
 
 
 @contextmanager
-def _closed(step: Step, *, always_commits: bool = False) -> Iterator[tuple[Database, _Log]]:
-    """Begin a transaction in which nothing more can be written under the step's tag. A dry check rolls it back."""
-    from amends.integrations.postgres.database import fetch_one
+def _closed(*steps: Step, always_commits: bool = False) -> Iterator[tuple[Database, *tuple[_Log, ...]]]:
+    """Begin a transaction in which nothing more can be written under the steps' tags. A dry check rolls it back.
 
-    tag = _tag_of(step)
+    The steps are newest first. Yields the connection, and then the log of each.
+    """
+    from amends.integrations.postgres.database import literal
+
+    tags = list(map(_tag_of, steps))
+    listed = f"unnest({literal(tags)}::uuid[]) with ordinality t (tag, place)"
     rolls_back = is_dry_check() and not always_commits
-    with _connect_to(step.input["database"]) as database, database.transaction(force_rollback=rolls_back):
+    with _connect_to(steps[0].input["database"]) as database, database.transaction(force_rollback=rolls_back):
         database.execute(f"set transaction isolation level read committed, read write; {SETTINGS}")
         if is_dry_check():  # a user waits, and other users' checks wait behind it
             database.execute("set local lock_timeout = '5s'")
-        database.execute(f"select pg_advisory_xact_lock(hashtextextended('{tag}', 0))")
-        _lock_tags(database, [tag])
-        rows = f"select count(*) from amends.changes where tag = '{tag}'"
-        fields = f"({rows}), is_undone, remainder, coalesce(evidence, ''), tag < amends.oldest_tag()"
-        query = f"select {fields} from amends.closed where tag = '{tag}'"
-        count, is_undone, remainder, stored, may_be_pruned = fetch_one(database, query)
-        evidence, warnings = unpack_evidence(stored)
-        yield database, _Log(count, is_undone, remainder, evidence, may_be_pruned, warnings)
+        lock = "pg_advisory_xact_lock(hashtextextended(tag::text, 0))"
+        database.execute(f"select {lock} from {listed} order by place desc")
+        _lock_tags(database, tags)
+        found = database.execute(
+            "select (select count(*) from amends.changes where tag = t.tag), is_undone, remainder, "
+            "tag < amends.oldest_tag(), coalesce(evidence, '') "
+            f"from {listed} join amends.closed using (tag) order by place"
+        )
+        yield database, *(_Log._make([*fields, *unpack_evidence(stored)]) for *fields, stored in found)
 
 
 @contextmanager
@@ -282,7 +327,7 @@ def _connect_to(name: str) -> Iterator[Database]:
     is_found = False
     for url in load_urls():
         try:
-            with connect(url) as database:
+            with connect(url, keeps=True) as database:
                 if is_installed(database) and fetch_one(database, "select amends.database()")[0] == name:
                     is_found = True
                     yield database

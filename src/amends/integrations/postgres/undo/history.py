@@ -46,7 +46,7 @@ class History:
 
     Args:
         logged: The condition for the transaction's log entries.
-        own_last: The time of its last write.
+        own_last: The time of its last write. If several are restored as one, it is that of the oldest.
     """
 
     def __init__(self, database: Database, rows: Rows, tag: str, logged: str, own_last: datetime) -> None:
@@ -69,7 +69,7 @@ class History:
             "own_writers": rows.own_writers,
             "own_last": literal(own_last),
             "is_own_block": is_of_block(tag),
-            "is_later": f"(c.written_at > {literal(own_last)})",
+            "is_later": f"(c.written_at > {literal(own_last)} and not ({logged}))",
             "of_table": table.entries,
             "of_row": f"c.row_hash = amends.hash_row(n.after, {keys}) and {table.entries} "
             f"and coalesce(c.after, c.before) @> {self.key_of('n.after')}",

@@ -68,15 +68,20 @@ class LogView:
         self.database = database
         [self._has_shapes] = fetch_one(database, "select to_regclass('amends.shapes') is not null")
         self._log = localize_log(database)
+        self.forget()
+
+    def forget(self) -> None:
+        """Read definitions anew. The end of a transaction or a savepoint's rollback has released their locks."""
+        read_definition.cache_clear()
         self._columns = ""
 
-    def open(self, tag: str, overruled: Collection[str]) -> dict[int, Table]:
+    def open(self, of_tag: str, overruled: Collection[str]) -> dict[int, Table]:
         """Define `LOG`, lock the definitions of the tables to which a tag's entries belong now, and return them by oid.
 
         Raises:
             DefinitionError: A table has changed in a way that is neither understood nor overruled.
         """
-        reading = _Reading(self.database, f"tag = {literal(tag)}", self._has_shapes, self._log)
+        reading = _Reading(self.database, of_tag, self._has_shapes, self._log)
         query = _WRITTEN.format(shape=reading.shape, entries=reading.log.entries, of_tag=reading.of_tag)
         written = self.database.execute(query).fetchall()
         require_overruled([text for each in written for text in _read_table(reading, *each)], overruled)

@@ -19,15 +19,15 @@ from amends.integrations.postgres.undo.history import History
 from amends.integrations.postgres.undo.tables import DELETED, IMAGE, IN_EFFECT, INSERTED, LOG, NET, Column, names_of
 
 _REFERENCE = re.compile(r"(^id|_id|Id)$")
-_HAS_NUMBER = "exists (select from each(n.after - n.before - {}) where value ~ '^[-$]*[0-9][0-9.,]*$')"
+HAS_NUMBER = "exists (select from each({}) where value ~ '^[-$]*[0-9][0-9.,]*$')"
 
 _COMPARE = f"""
 select bool_or(case when {INSERTED} then t.xmin is null and {{keys}} is not null
         else t.xmin is not null and hstore(t.*) @> (n.before - coalesce(n.after, '') - {{loose}}) end is not true),
     bool_or({DELETED} or {{restored}} <> ''),
     bool_or({INSERTED} or {DELETED}),
-    bool_or((n.after - n.before) ?| {{counters}} or {_HAS_NUMBER.format("{no_amounts}")}),
-    bool_or({_HAS_NUMBER.format("{loose}")})
+    bool_or((n.after - n.before) ?| {{counters}} or {HAS_NUMBER.format("n.after - n.before - {no_amounts}")}),
+    bool_or({HAS_NUMBER.format("n.after - n.before - {loose}")})
 from {NET} n left join {{table}} t on {{matches}} where {{rows}}
 """
 

@@ -24,6 +24,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from operator import itemgetter
 
 from amends.integrations.postgres.database import Database, fetch_one, identifier, literal
 from amends.integrations.postgres.undo.constraints import Violation, add_swapped_twins, find_violations, list_unchecked
@@ -41,6 +42,7 @@ from amends.integrations.postgres.undo.tables import (
     ConflictError,
     DefinitionError,
     Table,
+    has_tag,
     names_of,
     require_overruled,
 )
@@ -88,6 +90,11 @@ class Restored:
     recounted: tuple[str, ...] = ()
     comparison: Comparison = field(default_factory=Comparison)
 
+    @property
+    def is_plain(self) -> bool:
+        """Whether there is no sign of another writer."""
+        return not (self.updated or self.recounted or self.comparison.put_back)
+
 
 @dataclass(frozen=True, slots=True)
 class _Part:
@@ -125,24 +132,27 @@ def prepare_restore(database: Database) -> LogView:
     return LogView(database)
 
 
-def restore(view: LogView, tag: str, decisions: Decisions) -> Restored:
-    """Restore what was logged under a tag.
+def restore(view: LogView, tag: str, decisions: Decisions, *earlier: str) -> Restored:
+    """Restore what was logged under a tag. With `earlier` tags, all count as one transaction (see `together.py`).
 
     Raises:
         ConflictError: The caller must roll back.
     """
     database = view.database
-    tables = view.open(tag, decisions.overruled)
+    of_tag = has_tag([tag, *earlier])
+    tables = view.open(of_tag, decisions.overruled)
     known = {f"{table.name}.{column.name}" for table in tables.values() for column in table.columns}
     if unknown := sorted(decisions.values.keys() - known):
         raise DefinitionError(f'"values" names {unknown[0]}, which is no column of the tables that were written')
-    of_tag = f"tag = {literal(tag)} and relation is not null"
+    of_tag += " and relation is not null"
     total = Restored()
     query = f"select transaction, max(written_at) from {LOG} where {of_tag} group by 1 order by 1 desc"
     transactions = database.execute(query).fetchall()
+    if earlier:  # whatever others have written since the oldest counts as later
+        transactions = [min(transactions, key=itemgetter(1))]
     for transaction, last_write in transactions:
         database.execute(f"truncate {NET}")
-        logged = f"{of_tag} and transaction = '{transaction}'"
+        logged = of_tag if earlier else f"{of_tag} and transaction = '{transaction}'"
         parts = list(_load_parts(database, logged, tables, decisions))
         database.execute(f"analyze {NET}")
         filled = [text for part in parts for text in part.rows.fill_new_columns(decisions.values)]

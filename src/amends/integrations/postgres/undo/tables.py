@@ -171,6 +171,11 @@ def describe_more(keys: Sequence[str | None], count: int) -> str:
     return f"{count} more" + (f" ({'; '.join(shown)}{'; ...' * (len(shown) < count)})" if shown else "")
 
 
+def has_tag(tags: list[str]) -> str:
+    """Return the condition that a row's `tag` is one of these."""
+    return f"tag = any({literal(tags)}::uuid[])"
+
+
 def is_of_block(tag: str) -> str:
     """Return the condition that the log entry `c` is from the same workflow block as a tag."""
     start = BLOCK_IN_TAG.start
@@ -180,7 +185,7 @@ def is_of_block(tag: str) -> str:
 
 @lru_cache(maxsize=512)
 def read_definition(database: Database, query: str) -> Sequence[tuple[Any, ...]]:
-    """Run a query about tables that are locked already, once for each connection. An undo has its own connection."""
+    """Run a query about tables that are locked already, once until `LogView.forget` is called."""
     return database.execute(query).fetchall()
 
 
