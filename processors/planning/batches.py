@@ -34,7 +34,7 @@ from amends.processors.model.step_queries import has_open_attempt, settles_at_ms
 from amends.processors.model.undo_window import is_closed
 from amends.processors.steps.undo_attempts import abandoned_at_ms
 from amends.schemas._record import Record
-from amends.schemas.contract import PLAIN, Contract, Idempotency, lane_of
+from amends.schemas.contract import PLAIN, POSTGRES_TRANSACTION, Contract, Idempotency, lane_of
 
 UNDO_BATCH_MAX = 32
 TOOL_BATCHES_MAX = 4
@@ -171,9 +171,9 @@ def build_batch(
                     continue
                 if not dependencies.is_pending(base):
                     done.append(base)
-                elif (
-                    base not in postponed and (member := _member(workflow, base, lane_of(contract), now_ms)) is not None
-                ):
+                    continue
+                may_follow = base not in postponed or _waits_only_for(workflow, workflow.steps[base], run)
+                if may_follow and (member := _member(workflow, base, lane_of(contract), now_ms)):
                     heappush(waiting, (dependencies.rank_of(base), *member))
         if not waiting:
             break
@@ -211,6 +211,17 @@ def _is_cheap_to_repeat(contract: Contract) -> bool:
     if contract.undo is None or contract.verify or contract.captures or contract.restores != PLAIN:
         return False
     return contract.undo.idempotency is not Idempotency.NEITHER and contract.undo.attempts_max > 1
+
+
+def _waits_only_for(workflow: Workflow, step: Step, batch: UndoBatch) -> bool:
+    """Whether a postponed transaction may follow a batch, which restores all the data that later steps destroyed.
+
+    A batch stops at an undo that does not close, so the last copy stays. The database shows which undos have run.
+    """
+    if step.tool_name != POSTGRES_TRANSACTION or workflow.abandoned:
+        return False
+    later = {number for number, at in workflow.safeguards.recovering.items() if at > step.first_offset}
+    return later <= {member.number for member, _ in batch}
 
 
 def _member(workflow: Workflow, number: int, lane: str, now_ms: int) -> tuple[Step, Contract] | None:

@@ -291,7 +291,6 @@ def run_job(database, sandbox, seed, id):
             commit(database, draw())
 
     database.run(TABLES)
-    database.install(counters=["stock"], ignored=["seen"])
     with workflow(id, undo_for="1h"):
         for _ in range(rng.randint(4, 12)):
             write_in_workflow()

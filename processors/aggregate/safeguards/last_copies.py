@@ -3,7 +3,8 @@
 A workflow that copies a file and deletes the original has one copy left, and undoing the copy would delete that. amends
 cannot see where data went, so any call that destroyed data may have destroyed the source of any call that stored some.
 
-- An undo that deletes data waits while a later call that destroyed data is being undone.
+- An undo that deletes data waits while a later call that destroyed data is being undone. That of a PostgreSQL
+  transaction may follow it in one batch.
 - If that call is not being undone, because it needs an operator, was accepted as a loss or is kept, the undo is
   withheld. So is it if an earlier call destroyed data of which no before-image was kept: the agent may have read the
   data, deleted it and then stored it elsewhere.
