@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import psycopg
 
-from amends.integrations.postgres.undo import restore
+from amends.integrations.postgres.undo import restore, together
 
 SEEDS = range(int(os.environ.get("POSTGRES_SEEDS", "30")))
 SCHEMA = """
@@ -176,7 +176,8 @@ def test_a_rollback_leaves_only_the_work_of_others_or_names_a_conflict(database,
         before_undo.append(run.read_cells(database))
         return real_restore(*arguments, **options)
 
-    monkeypatch.setattr(restore, "restore", observed_restore)
+    for module in (restore, together):
+        monkeypatch.setattr(module, "restore", observed_restore)
     options = {"autocommit": True, "options": "-c search_path=shop", "prepare_threshold": None}
     with psycopg.connect(database.url, **options) as connection:
         for seed in SEEDS:
