@@ -25,7 +25,8 @@ A transaction's commit and a choice of `once` are recorded as HEARTBEATs, so pro
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
 
 from amends.producers.deduplication.job_history import (
     find_fallbacks,
@@ -128,7 +129,7 @@ class KeptCalls:
             value = name_value(call.contract, call.touches)
             self._writes[value] += 1
             if not sets_value(call.contract, call.touches):
-                is_similar |= not (call.is_named or self._has_passed(self._list_ahead(call), call))
+                is_similar |= not (call.is_named or self._has_passed(self._list_ahead(call, self._ahead), call))
             elif self._last_writes.get(value, -1) >= self._progress.get(self._last_step_id, 0):
                 self._before_cursor.add(self._last_step_id)
         self._last_step_id = "" if step is None else step.step_id
@@ -201,13 +202,13 @@ class KeptCalls:
         for step in self.made:  # a card that was declined has paid after all, and so has the second card
             if step.may_stand() and self._unrepeated.keys() & self._fallbacks.get(step.call_digest, ()):
                 self._diverge(OTHER_ARGUMENTS, step.tool_name)
+        skipped_tools = {each.started.tool_name for each in self._unrepeated.values()}
         for id, call in self._replayed.items():
             tool_name = call.contract.tool_name
-            if is_restorable(call.contract) and self._list_ahead(call):  # a later call may have overwritten it
-                self._diverge(OTHER_ARGUMENTS, tool_name)
+            if is_restorable(call.contract) and self._list_ahead(call, self._ahead):
+                self._diverge(OTHER_ARGUMENTS, tool_name)  # a later call may have overwritten it
             # A batch that has skipped items may have got the call of one of them for a later, equal item.
-            has_skipped = any(each.is_for(tool_name, ()) for each in self._unrepeated.values())
-            is_behind_cursor = id in self._before_cursor and has_skipped
+            is_behind_cursor = id in self._before_cursor and tool_name in skipped_tools
             if is_behind_cursor or (self._equal_calls[call.call_digest] > 1 and self._unrepeated):
                 self._diverge(_AMBIGUOUS, tool_name)
 
@@ -216,7 +217,8 @@ class KeptCalls:
         if self._unrepeated.pop(step.step_id, None) and not call.is_named:
             self._replayed[step.step_id] = call
         place = self._places.get(step.step_id, 0)
-        for id in self._list_ahead(call):
+        reached = takewhile(lambda id: self._places[id] <= place, self._ahead)  # it is ordered by place
+        for id in self._list_ahead(call, reached):
             if id == step.step_id or self._progress[id] < self._progress.get(step.step_id, 0):
                 del self._ahead[id]
             elif self._places[id] < place:
@@ -230,8 +232,8 @@ class KeptCalls:
         is_same_item = any(first <= self._ahead[id].arguments.items() for id in step_ids)
         return not is_same_item and max(self._places[id] for id in step_ids) < self._passed_before
 
-    def _list_ahead(self, call: Admit) -> set[str]:
-        return {id for id, each in self._ahead.items() if each.is_for(call.contract.tool_name, call.touches)}
+    def _list_ahead(self, call: Admit, among: Iterable[str]) -> set[str]:
+        return {id for id in among if self._ahead[id].is_for(call.contract.tool_name, call.touches)}
 
     def _diverge(self, why: str, name: str) -> None:
         self.divergence = self.divergence or why.format(name)

@@ -20,7 +20,7 @@ def hide_arguments(call: Call, recorded: Iterable[str] = ()) -> Call:
         Rejected: An argument is a `MissingCredential`, so the call could not be recognised as a repeat.
     """
     arguments = call.arguments
-    if call.hints is None or call.given is not None:  # they may be more than plain data
+    if not call.has_plain_arguments:
         arguments = decoded_form(dict(arguments))
         if any(each.type == qualified_name(MissingCredential) for each in opaque_in(arguments)):
             MissingCredential().fail()
@@ -37,4 +37,4 @@ def hide_arguments(call: Call, recorded: Iterable[str] = ()) -> Call:
     call.note_credentials(arguments)
     hidden = credentials.digest_credentials(contract.tool_name, arguments, kept)
     linked = credentials.without_guessable(arguments, kept)
-    return replace(call, arguments=hidden, plain=call.arguments, linked=linked)
+    return replace(call, arguments=hidden, plain=call.arguments, linked=linked, has_plain_arguments=False)

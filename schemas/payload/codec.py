@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from hashlib import sha256
-from typing import Any, cast
+from itertools import chain
+from typing import Any
 
 import msgspec
 
@@ -56,18 +57,23 @@ __all__ = [
 
 _encode = msgspec.json.Encoder().encode
 _encode_sorted = msgspec.json.Encoder(order="sorted").encode
-_EXPONENT_FROM = 1e16  # larger floats are written with an exponent, whose sign msgspec omits
+EXPONENT_FROM = 1e16  # larger floats are written with an exponent, whose sign msgspec omits
 _OPAQUE_BEGINS = _encode({FORM: "opaque"})[:-1]  # no string matches: its quotes are escaped
-_CONTAINERS = (dict, list)
+_CONTAINERS = (dict, list, tuple)
+copy_plain = msgspec.to_builtins
+"""Returns an independent copy of a value that `is_plain`."""
 CUT_BYTES_MIN = 256
 RESULT_BYTES_MAX = 900 * 1024
 """The size limit of a recorded result. It leaves room for the other fields in a ledger record of one megabyte."""
 
 
-def encode_payload(value: object) -> bytes:
-    """Encode any object, without the reprs of opaque ones. Never raises because of the object's type or contents."""
+def encode_payload(value: object, *, is_checked: bool = False) -> bytes:
+    """Encode any object, without the reprs of opaque ones. Never raises because of the object's type or contents.
+
+    With `is_checked`, the caller knows that the value `is_plain` with floats below `EXPONENT_FROM`.
+    """
     try:
-        if is_plain(value, 0, _EXPONENT_FROM):
+        if is_checked or is_plain(value, 0, EXPONENT_FROM):
             return _encode(value)
         if is_plain(value):
             from pydantic_core import to_json  # the encoder of release 0.2.0, whose bytes are compared with these
@@ -122,30 +128,24 @@ def snapshot(value: object) -> Any:
     return copy_plain(value) if is_plain(value) else from_json_value(to_json_value(value))
 
 
-def copy_plain(value: Any) -> Any:
-    """Return an independent copy of a value that `is_plain`."""
-    if type(value) is dict:
-        return {key: copy_plain(item) if type(item) in _CONTAINERS else item for key, item in value.items()}
-    return [copy_plain(item) for item in value] if type(value) is list else value
+def leaves(value: object) -> list[object]:
+    """Return everything in a decoded value that is not a container, the keys included."""
+    if not isinstance(value, _CONTAINERS):
+        return [value]
+    found = []
+    for item in chain.from_iterable(value.items()) if isinstance(value, dict) else value:
+        found += leaves(item) if isinstance(item, _CONTAINERS) else [item]
+    return found
 
 
 def contains_not_kept(value: object) -> bool:
     """Return whether a decoded value contains a placeholder for something that was not recorded."""
-    if isinstance(value, NotKept):
-        return True
-    if isinstance(value, dict):
-        fields = cast("dict[object, object]", value)
-        return any(contains_not_kept(key) or contains_not_kept(item) for key, item in fields.items())
-    return isinstance(value, list | tuple) and any(contains_not_kept(item) for item in cast("list[object]", value))
+    return any(isinstance(leaf, NotKept) for leaf in leaves(value))
 
 
-def opaque_in(value: object) -> Iterator[Opaque]:
-    """Yield the `Opaque` placeholders in a decoded value."""
-    if isinstance(value, Opaque):
-        yield value
-    elif isinstance(value, dict | list | tuple):
-        for item in value.items() if isinstance(value, dict) else value:
-            yield from opaque_in(item)
+def opaque_in(value: object) -> list[Opaque]:
+    """Return the `Opaque` placeholders in a decoded value."""
+    return [leaf for leaf in leaves(value) if isinstance(leaf, Opaque)]
 
 
 # --- bounded --------------------------------------------------------------------------------------------------------

@@ -21,13 +21,13 @@ import dataclasses
 import json
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from hashlib import sha256
 from pathlib import PurePath
-from typing import Any, cast
+from typing import Any
 from uuid import UUID
 
 from amends.schemas.payload.canonical import canonical_value
@@ -59,25 +59,26 @@ def is_plain(value: Any, depth: int = 0, float_end: float = math.inf) -> bool:
     The magnitude of each float must be below `float_end`.
     """
     # This runs several times for each tool call, so it checks leaves in place and recurses only into containers.
-    items: Iterable[Any] = value if type(value) is list else (value,)
     if type(value) is dict:
         for key in value:
             if type(key) is not str:
                 return False
         if FORM in value:
             return False
-        items = value.values()
-    for item in items:
-        if type(item) is str:
-            continue
+        value = value.values()
+    elif type(value) is not list:
+        value = (value,)
+    for item in value:
         kind = type(item)
+        if kind is str:
+            continue
         if kind is int:
-            fits = INTEGER_MIN <= item <= INTEGER_MAX
+            if not INTEGER_MIN <= item <= INTEGER_MAX:
+                return False
         elif kind is dict or kind is list:
-            fits = depth + 1 < DEPTH_MAX and is_plain(item, depth + 1, float_end)
-        else:
-            fits = -float_end < item < float_end if kind is float else kind is bool or item is None
-        if not fits:
+            if depth + 1 >= DEPTH_MAX or not is_plain(item, depth + 1, float_end):
+                return False
+        elif not (-float_end < item < float_end if kind is float else kind is bool or item is None):
             return False
     return True
 
@@ -91,6 +92,8 @@ def to_json_value(value: object, *, convert: bool = True) -> Any:
 
 
 def _value(value: object, above: tuple[int, ...], convert: bool) -> Any:
+    if type(value) is str and value.isascii():
+        return value
     try:
         scalar = _SCALARS.get(type(value))
         if scalar is not None:
@@ -110,14 +113,14 @@ def _container(value: object, above: tuple[int, ...], convert: bool) -> Any:
     fields = fields_of(value)
     if fields is not None:
         return _mapping(fields, above, convert)
-    if hasattr(type(value), "__pydantic_root_model__") and getattr(type(value), "__pydantic_root_model__", False):
+    if getattr(type(value), "__pydantic_root_model__", False):
         return _value(getattr(value, "root", None), above, convert)
     if isinstance(value, Mapping):
-        return _mapping(cast("Mapping[object, object]", value), above, convert)
+        return _mapping(value, above, convert)
     if isinstance(value, list | tuple | deque):
-        return [_value(item, above, convert) for item in cast("list[object]", value)]
+        return [_value(item, above, convert) for item in value]
     if isinstance(value, Set):
-        return sorted((_value(item, above, convert) for item in cast("Set[object]", value)), key=_order)
+        return sorted((_value(item, above, convert) for item in value), key=_order)
     for kind, scalar in _SUBCLASSES:
         if isinstance(value, kind) and not (convert and type(value).__name__ == "NaTType"):  # pandas' null datetime
             return scalar(value)
@@ -130,6 +133,8 @@ def _container(value: object, above: tuple[int, ...], convert: bool) -> Any:
 def fields_of(value: object) -> dict[object, object] | None:
     """Return the fields of a dataclass, attrs class, named tuple or pydantic model; None for anything else."""
     kind = type(value)
+    if kind in (dict, list):
+        return None
     if dataclasses.is_dataclass(value):
         if isinstance(value, NotKept | Reference):
             return None
@@ -139,13 +144,13 @@ def fields_of(value: object) -> dict[object, object] | None:
     model = getattr(kind, "__pydantic_fields__", None)
     if isinstance(model, Mapping):
         extra = getattr(value, "__pydantic_extra__", None) or {}
-        return {**{name: getattr(value, name) for name in cast("Mapping[str, object]", model)}, **extra}
+        return {**{name: getattr(value, name) for name in model}, **extra}
     attributes = getattr(kind, "__attrs_attrs__", None)
     if attributes is not None:
         return {attribute.name: getattr(value, attribute.name) for attribute in attributes}
     names = getattr(kind, "_fields", None)
     if isinstance(value, tuple) and isinstance(names, tuple):
-        return dict(zip(names, cast("tuple[object, ...]", value), strict=True))
+        return dict(zip(names, value, strict=True))
     return None
 
 

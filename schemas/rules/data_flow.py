@@ -34,12 +34,12 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import lru_cache
 from hashlib import sha256
+from itertools import chain
 from typing import Any, NamedTuple
 from uuid import UUID
 
-from amends.schemas.payload.codec import canonical_digest, decode_payload, decoded_form, opaque_in
+from amends.schemas.payload.codec import canonical_digest, decode_payload, opaque_in
 from amends.schemas.payload.placeholders import Cut, Opaque, UnreadablePayload
-from amends.schemas.payload.values import is_plain
 
 RULES = 1
 """The version of the rules above. Digests from different versions are not comparable. 0 means not computed."""
@@ -135,24 +135,21 @@ def id_digest(text: str) -> str:
 
 
 def ids_in(value: object) -> tuple[str, ...]:
-    """Return the digests of all possible ids in a live or decoded value. Never raises because of its contents."""
-    return bounded(_ids(decoded_form(value)))
+    """Return the digests of all possible ids in a decoded value. Never raises because of its contents."""
+    return bounded(_ids(value))
 
 
 def ids_made(output: object, external_resource_ids: Mapping[str, str] | None = None) -> tuple[str, ...]:
-    """Return the digests of a call's declared ids and of the possible ids in its output.
+    """Return the digests of a call's declared ids and of the possible ids in its decoded output.
 
     A declared id that does not look like an id would go unnoticed in later arguments, so it adds `UNKNOWN_ID`.
     """
-    was_plain = is_plain(output)
-    decoded = output if was_plain else decoded_form(output)
-    found = _ids(decoded)
-    has_unseen = _hides_ids(decoded) if type(decoded) is str else not was_plain and any(opaque_in(decoded))
-    if external_resource_ids:
-        declared = [str(text) for text in external_resource_ids.values()]
-        found[:0] = map(id_digest, declared)
-        has_unseen = has_unseen or not all(map(is_id, declared))
-    return bounded([*found, UNKNOWN_ID] if has_unseen else found)
+    declared = [str(text) for text in (external_resource_ids or {}).values()]
+    found = bounded(chain(map(id_digest, declared), _ids(output)))
+    if UNKNOWN_ID in found:
+        return found
+    has_unseen = _hides_ids(output) if type(output) is str else opaque_in(output)
+    return bounded([*found, UNKNOWN_ID]) if has_unseen or not all(map(is_id, declared)) else found
 
 
 def _hides_ids(output: str) -> bool:
@@ -271,38 +268,39 @@ def canonical_call(tool_name: str, arguments: Mapping[str, object]) -> str:
 
 def bounded(ids: Iterable[str]) -> tuple[str, ...]:
     """Return up to `IDS_MAX` distinct ids. If there were more, the last is `UNKNOWN_ID`."""
-    found = dict.fromkeys(ids)
-    if len(found) <= IDS_MAX:
-        return tuple(found)
-    return (*(name for name in list(found)[: IDS_MAX - 1] if name != UNKNOWN_ID), UNKNOWN_ID)
+    found: dict[str, None] = {}
+    for id in ids:
+        found[id] = None
+        if len(found) > IDS_MAX:
+            return (*(name for name in list(found)[: IDS_MAX - 1] if name != UNKNOWN_ID), UNKNOWN_ID)
+    return tuple(found)
 
 
-def _ids(value: Any) -> list[str]:
-    """Return the id digests in a decoded value. Avoids recursion, because the value may be deeply nested."""
-    ids: list[str] = []
+def _ids(value: Any) -> Iterator[str]:
+    """Yield the id digests in a decoded value. Avoids recursion, because the value may be deeply nested."""
     waiting: list[Any] = [value]
     for _ in range(VALUES_MAX):
-        if not waiting:
-            break
         found = waiting.pop()
         kind = type(found)
         if kind is str:
             # A longer string is never an id, and must not fill the cache.
             if len(found) <= _TEXT_MAX and (digest := _digest_if_id(found)) is not None:
-                ids.append(digest)
+                yield digest
         elif kind is int:
             if _NUMBER_MIN <= abs(found) < _NUMBER_END:
-                ids.append(id_digest(str(found)))
+                yield id_digest(str(found))
         elif kind is dict:
             waiting += [*found.values()][VALUES_MAX::-1]
-            ids += map(id_digest, filter(_is_id_as_field, found))
+            yield from map(id_digest, filter(_is_id_as_field, found))
         elif kind is list:
             waiting += found[VALUES_MAX::-1]
         elif kind is Cut:
-            ids.append(UNKNOWN_ID)
+            yield UNKNOWN_ID
         elif isinstance(found, (UUID, Opaque)):
-            ids.append(id_digest(found.digest if isinstance(found, Opaque) else str(found)))
-    return [*ids, UNKNOWN_ID] if waiting else ids
+            yield id_digest(found.digest if isinstance(found, Opaque) else str(found))
+        if not waiting:
+            return
+    yield UNKNOWN_ID
 
 
 @lru_cache(maxsize=8_192)

@@ -14,6 +14,8 @@ from typing import Any, NoReturn, get_type_hints
 from pydantic import TypeAdapter, ValidationError
 
 from amends.common.annotations import read_signature
+from amends.schemas.payload.codec import copy_plain
+from amends.schemas.payload.values import is_plain
 from amends.tools.contracts.parameters import parameters_of
 
 _PROBLEMS_MAX = 10
@@ -91,7 +93,8 @@ class Parameters:
     def _convert(self, name: str, value: Any) -> Any:
         if self._takes_context.get(name):
             return value  # a test supplies it in the framework's place
-        value = copy.deepcopy(value)  # a tool may change it, and the original is part of the user's messages
+        # A tool may change it, and the original is part of the user's messages.
+        value = copy_plain(value) if is_plain(value) else copy.deepcopy(value)
         validator = self._types.get(name)
         if validator is None or (value is None and self._named[name].default is None):
             return value

@@ -20,8 +20,7 @@ asked if a successful call's result lacks an argument of the undo.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from functools import lru_cache
 from hashlib import sha256
@@ -44,11 +43,12 @@ from amends.schemas.payload.codec import (
     decoded_form,
     encode_payload,
     holds_lost_value,
+    leaves,
     opaque_in,
 )
 from amends.schemas.payload.encrypted import encrypted_parameters
 from amends.schemas.payload.placeholders import Reference, ResultReference
-from amends.tools.arguments.live_objects import LiveObject, id_class_in, leaves, searchable
+from amends.tools.arguments.live_objects import LiveObject, id_class_in, searchable
 from amends.tools.step import Step
 
 ROOTS = ("input", "output", "captured", "external_resource_ids")
@@ -127,6 +127,14 @@ def search(text: str, root: Mapping[str, Any]) -> Any:
     return found
 
 
+def search_or_none(text: str, root: Mapping[str, Any]) -> Any:
+    """Like `search`, but return None if the expression fails."""
+    try:
+        return search(text, root)
+    except SEARCH_ERRORS:
+        return None
+
+
 @lru_cache(maxsize=10_000)
 def paths_read(text: str) -> frozenset[tuple[str, ...]]:
     """Return the paths that an expression reads from the root, up to their first index or projection.
@@ -196,9 +204,21 @@ def needs_outcome_for(text: str) -> bool:
     return any(not path or path[0] in OUTCOME_ROOTS for path in paths_read(text))
 
 
+def select_read(texts: Iterable[str], root: str, value: Any) -> Any:
+    """Return the "input" or the "output" with null in each field that no expression reads, since it may be large."""
+    if type(value) is not dict:
+        return value
+    names = _list_read(tuple(texts), root)
+    unread = [name for name in value if type(name) is str and (name,) not in names]
+    return value if () in names else value | dict.fromkeys(unread)
+
+
 @lru_cache(maxsize=10_000)
-def _needs_input(text: str) -> bool:
-    return any(not path or path[0] == "input" for path in paths_read(text))
+def _list_read(texts: tuple[str, ...], root: str) -> set[tuple[str, ...]]:
+    try:
+        return {path[1:2] for text in texts for path in paths_read(text) if path[:1] in ((), (root,))}
+    except SEARCH_ERRORS:  # a stored contract may have an invalid expression
+        return {()}
 
 
 def resolve(
@@ -217,9 +237,10 @@ def resolve(
         return Unresolved(f"{contract.tool_name} has no undo")
     if output is MISSING and needs_outcome(contract):
         return Unresolved("the outcome of the call is not known, and the undo needs its result")
+    texts = tuple(contract.undo.arguments.values())
     root = {
-        "input": searchable(input) if any(map(_needs_input, contract.undo.arguments.values())) else None,
-        "output": None if output is MISSING else searchable(output),
+        "input": searchable(select_read(texts, "input", input)) if _list_read(texts, "input") else None,
+        "output": None if output is MISSING else searchable(select_read(texts, "output", output)),
         "captured": None if captured is None else decoded_form(captured),
         "external_resource_ids": dict(external_resource_ids) if external_resource_ids else {},
     }
@@ -231,7 +252,7 @@ def resolve(
         except SEARCH_ERRORS as error:
             return Unresolved(f"{name} = {text} fails on the recorded data: {type(error).__name__}")
         if (value is None or "to_string" in text) and (hidden := _hidden_part(text, root, is_text=value is not None)):
-            return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {hidden}")
+            return _not_kept(name, text, hidden)
         if type(value) in (str, int):  # the usual id needs none of the checks below
             arguments[name] = value
             continue
@@ -243,7 +264,7 @@ def resolve(
             isinstance(value, SecretDigest) and name in encrypted_parameters(contract)
         ):
             kinds = (_type_name(leaf) for leaf in leaves(value) if contains_not_kept(leaf))
-            return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {next(kinds)}")
+            return _not_kept(name, text, next(kinds))
         if (id_class := id_class_in(value)) is not None:
             value = decoded_form(value)
             id_classes = (*id_classes, (name, id_class))
@@ -251,9 +272,8 @@ def resolve(
     data = encode_payload(arguments)
     if holds_lost_value(data):  # encoding can itself drop a part, such as one that is nested too deeply
         for name, value in decode_payload(data).items():
-            if lost := next(opaque_in(value), None):
-                text = contract.undo.arguments[name]
-                return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {_type_name(lost)}")
+            if lost := opaque_in(value):
+                return _not_kept(name, contract.undo.arguments[name], _type_name(lost[0]))
     if len(data) > ARGUMENTS_BYTES_MAX:
         recorded = {**root, "input": decoded_form(input), "output": None if output is MISSING else decoded_form(output)}
         data = _with_references(contract.undo.arguments, arguments, recorded)
@@ -266,12 +286,15 @@ def resolve(
     return Resolved(arguments, data, id_classes)
 
 
+def _not_kept(name: str, text: str, kind: str) -> Unresolved:
+    return Unresolved(f"{name} = {text} finds a value that was not kept in the ledger: {kind}")
+
+
 def read_ahead(contract: Contract, input: object) -> Any:
     """Return the input for `resolve`, having read the fields that the undo needs before the tool can change them."""
     root = {"input": searchable(input)}
     for text in () if contract.undo is None else contract.undo.arguments.values():
-        with suppress(*SEARCH_ERRORS):
-            search(text, root)
+        search_or_none(text, root)
     return root["input"]
 
 
@@ -300,7 +323,7 @@ def _hidden_part(text: str, root: Mapping[str, Any], *, is_text: bool) -> str:
 def _where_it_ends(text: str, root: Mapping[str, Any]) -> str:
     """Name the type of the last value that an expression reaches on its first path."""
     path = min(paths_read(text), default=())
-    found = cast("Any", root)
+    found: Any = root
     reached = 0
     while reached < len(path) and isinstance(found, dict | LiveObject):
         if reached and found.get(path[reached]) is None:
@@ -322,13 +345,6 @@ def _reference_to(value: object) -> Reference:
     return Reference(len(encode_payload(value)), sha256(canonical(value, exact_text=True)).hexdigest())
 
 
-def _find_recorded(text: str, root: Mapping[str, Any]) -> object:
-    try:
-        return search(text, root)
-    except SEARCH_ERRORS:
-        return None
-
-
 def _with_references(texts: Mapping[str, str], arguments: Mapping[str, Any], root: Mapping[str, Any]) -> bytes:
     """Encode the arguments, replacing the largest ones that the step's events hold with references until they fit.
 
@@ -337,7 +353,7 @@ def _with_references(texts: Mapping[str, str], arguments: Mapping[str, Any], roo
     kept = dict(arguments)
     references = {name: _reference_to(value) for name, value in arguments.items() if not contains_not_kept(value)}
     for name in sorted(references, key=lambda name: (needs_outcome_for(texts[name]), -references[name].payload_bytes)):
-        found = _reference_to(_find_recorded(texts[name], root))
+        found = _reference_to(search_or_none(texts[name], root))
         if found == references[name] and found.payload_bytes > _REFERENCE_BYTES:
             kept[name] = ResultReference(found.payload_bytes, found.digest) if needs_outcome_for(texts[name]) else found
             if len(encode_payload(kept)) <= ARGUMENTS_BYTES_MAX:
@@ -356,7 +372,7 @@ def follow_references(contract: Contract | None, arguments: Mapping[str, Any], s
     whole = dict(arguments)
     for name, value in arguments.items():
         if isinstance(value, Reference):
-            whole[name] = _find_recorded(texts[name], root) if name in texts else None
+            whole[name] = search_or_none(texts[name], root) if name in texts else None
             if _reference_to(whole[name]).digest != value.digest:
                 raise ValueError(f"the recorded step does not hold the undo's argument {name!r}")
     return whole
@@ -423,5 +439,5 @@ def _is_hidden(found: object, path: tuple[str, ...]) -> bool:
     """Return whether a path leads into an unrecorded value, such as a client's own object. JMESPath sees null there."""
     for name in path:
         if isinstance(found, dict):
-            found = cast("dict[str, object]", found).get(name)
+            found = found.get(name)
     return contains_not_kept(found)

@@ -14,13 +14,11 @@ from typing import Any
 
 from amends.schemas.attributes.contracts import WHOLE_STEP
 from amends.schemas.contract import COMPARE, Contract, Idempotency
+from amends.schemas.payload.codec import leaves
 from amends.schemas.rules.data_flow import id_digest, is_id, is_id_name
 from amends.tools.arguments.expressions import needs_outcome, needs_outcome_for
-from amends.tools.arguments.live_objects import leaves
 
 _AMOUNT_NAME = re.compile(r"(?i)(?:^|_)(?:amount|cents|count|price|qty|quantity|total)$")
-_LISTS = (list, tuple)
-_SCALARS = (str, int, bool, float)
 
 
 def find_generated_id(
@@ -46,10 +44,11 @@ def find_generated_id(
         else:  # the undo takes the whole step, so its target can only be presumed
             own = output.get("id") if isinstance(output, dict) else output if _is_bare_id(output) else None
             found = [str(value) for value in (own, *(ids or {}).values()) if type(value) in (str, int)]
-        named = set(map(str.casefold, map(str, _without_amounts(input) if found else ())))
+        unnamed = set(map(str.casefold, found))
+        _discard_named(unnamed, input)
     except ValueError:  # `str` refuses an integer of thousands of digits, which is no id
         return ""
-    generated = [value for value in found if value.casefold() not in named]
+    generated = [value for value in found if value.casefold() in unnamed]
     return id_digest("\n".join(generated)) if generated else ""
 
 
@@ -58,15 +57,20 @@ def _is_bare_id(output: object) -> bool:
     return type(output) in (str, int) and is_id(str(output)) and any(map(str.isdecimal, str(output)))
 
 
-def _without_amounts(value: object) -> list[object]:
-    """Return the keys and leaves of an input, except amounts and counts, which can equal a small id by chance."""
-    if not isinstance(value, dict):
-        return [leaf for item in value for leaf in _without_amounts(item)] if isinstance(value, _LISTS) else [value]
-    found: list[object] = []
-    for name, item in value.items():
-        if type(item) is not int or not _is_amount_name(str(name)):
-            found += (name, item) if type(name) is str and type(item) in _SCALARS else _without_amounts((name, item))
-    return found
+def _discard_named(ids: set[str], value: Any) -> None:
+    """Discard the ids that are keys or leaves of an input. Amounts and counts can equal a small id by chance."""
+    if not isinstance(value, (list, tuple)):
+        fields, value = value, []
+        for name, item in fields.items():
+            if type(item) is not int or not _is_amount_name(str(name)):
+                value += (name, item)
+    for item in value:
+        if type(item) is str:
+            ids.discard(item.casefold())
+        elif not isinstance(item, (dict, list, tuple)):
+            ids.discard(str(item).casefold())
+        elif ids:
+            _discard_named(ids, item)
 
 
 @lru_cache(maxsize=1_024)

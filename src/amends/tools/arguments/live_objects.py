@@ -5,11 +5,11 @@ Only the public fields that an expression names are read, so the rest of the obj
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any
 
-from amends.schemas.payload.codec import DEPTH_MAX, Opaque, decoded_form
+from amends.schemas.payload.codec import DEPTH_MAX, Opaque, decoded_form, leaves
 from amends.schemas.payload.stand_ins import ARRAY_ITEMS_MAX, id_text, library_of
 from amends.schemas.payload.values import fields_of, is_plain
 
@@ -69,7 +69,7 @@ def _field(value: Any, name: str) -> Any:
 
 def readable(value: object, above: tuple[int, ...] = ()) -> Any:
     """Return a copy of `value` in decoded form, with `LiveObject` for opaque objects and `IdText` for id objects."""
-    if isinstance(value, Opaque | IdText):
+    if type(value) in (str, int) or isinstance(value, Opaque | IdText):
         return value
     if id(value) not in above and len(above) < DEPTH_MAX:
         with suppress(Exception):  # the object's own code raised; its other fields may still be readable
@@ -102,15 +102,6 @@ def _is_column(value: Any) -> bool:
 def searchable(value: object) -> Any:
     """Return a live or decoded value in the form that an undo's expressions read."""
     return value if is_plain(value) else readable(value)
-
-
-def leaves(value: object) -> Iterator[object]:
-    """Yield everything in a decoded value that is not a container."""
-    if isinstance(value, dict | list | tuple):
-        for item in cast("Any", value.items() if isinstance(value, dict) else value):
-            yield from leaves(item)
-    else:
-        yield value
 
 
 def id_class_in(value: object) -> str | None:

@@ -28,6 +28,7 @@ from amends.tools.arguments.expressions import (
     needs_outcome_for,
     paths_read,
     search,
+    select_read,
 )
 from amends.tools.arguments.secrets import redact_secrets
 
@@ -52,7 +53,7 @@ def name_records(started: StepEvent, outcome: StepEvent | Resolution | None = No
 
 def name_input(contract: Contract, input: Mapping[str, Any], secrets: Collection[str] = ()) -> dict[str, str]:
     """Name the resources that the contract selects from a call's recorded arguments. A constant names no record."""
-    root = {"input": replace_credentials(dict(input), lambda *_: None)}
+    root = {"input": replace_credentials(select_read(contract.resources, "input", dict(input)), lambda *_: None)}
     found: list[tuple[str, str]] = []
     for text in contract.resources:
         with suppress(*SEARCH_ERRORS):  # a stored contract may have an invalid expression

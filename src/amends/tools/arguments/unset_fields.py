@@ -13,7 +13,6 @@ import dataclasses
 import json
 from collections import deque
 from collections.abc import Iterator, Mapping, Set
-from typing import cast
 
 from amends.schemas.payload.codec import DEPTH_MAX, canonical
 from amends.schemas.payload.stand_ins import id_text, is_array_class
@@ -50,7 +49,8 @@ def _objects(value: object, above: tuple[int, ...]) -> Iterator[object]:
     except Exception:  # the object's own code raised, so it was not recorded either and is never re-sent
         return
     for part in parts:
-        yield from _objects(part, (*above, id(value)))
+        if type(part) not in (str, int):
+            yield from _objects(part, (*above, id(value)))
 
 
 def _is_id_object(value: object) -> bool:
@@ -61,11 +61,11 @@ def _parts(value: object) -> list[object]:
     if is_model(value):
         return [getattr(value, name) for name in type(value).model_fields]
     if isinstance(value, Mapping):
-        return list(cast("Mapping[object, object]", value).values())
+        return list(value.values())
     if isinstance(value, Set):
-        return sorted(cast("Set[object]", value), key=canonical)
+        return sorted(value, key=canonical)
     if isinstance(value, list | tuple | deque):
-        return list(cast("list[object]", value))
+        return list(value)
     if dataclasses.is_dataclass(value):
         return [getattr(value, field.name) for field in dataclasses.fields(value)]
     return []

@@ -7,6 +7,8 @@ import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
+from amends.schemas.payload.codec import copy_plain
+from amends.schemas.payload.values import is_plain
 from amends.tools.arguments.injected import is_context
 
 
@@ -19,7 +21,7 @@ def copy_arguments(arguments: Mapping[str, Any]) -> dict[str, Any]:
     copies: dict[str, Any] = {}
     for name, value in arguments.items():
         try:
-            copies[name] = _copy(value)
+            copies[name] = copy_plain(value) if is_plain(value) else _copy(value)
         except (RecursionError, TypeError, copy.Error):
             copies[name] = value
     return copies

@@ -22,7 +22,7 @@ from amends.producers.extension.model import Call
 from amends.schemas._record import replace
 from amends.schemas.contract import REFUSE, RESULT, Contract, Effect, Idempotency
 from amends.schemas.facts import StepEvent, StepStatus
-from amends.schemas.payload.codec import encode_payload
+from amends.schemas.payload.codec import decoded_form, encode_payload
 from amends.schemas.rules.data_flow import ids_in
 from amends.schemas.rules.repeats import Fate, may_overlap, sets_value
 from amends.tools.arguments.credentials import digest_credentials
@@ -257,9 +257,8 @@ def build_key(tool: KnownTool, call: ToolCall) -> str:
 def _build_event(workflow_id: str, step_id: str, tool_name: str, arguments: Mapping[str, Any]) -> StepEvent:
     """Return a STARTED that stands for a call whose own is not known. It is never written."""
     payload = encode_payload(dict(arguments))
-    return StepEvent(
-        workflow_id, step_id, "", 0, StepStatus.STARTED, tool_name, input_payload=payload, uses=ids_in(arguments)
-    )
+    uses = ids_in(decoded_form(arguments))
+    return StepEvent(workflow_id, step_id, "", 0, StepStatus.STARTED, tool_name, input_payload=payload, uses=uses)
 
 
 def _is_json(arguments: Mapping[str, Any]) -> bool:
