@@ -132,7 +132,7 @@ def leaves(value: object) -> list[object]:
     """Return everything in a decoded value that is not a container, the keys included."""
     if not isinstance(value, _CONTAINERS):
         return [value]
-    found = []
+    found: list[object] = []
     for item in chain.from_iterable(value.items()) if isinstance(value, dict) else value:
         found += leaves(item) if isinstance(item, _CONTAINERS) else [item]
     return found
