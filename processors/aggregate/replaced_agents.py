@@ -56,10 +56,10 @@ def leave_out(workflow: Workflow, offset: int, at_ms: int) -> None:
 
 
 def _is_owners(workflow: Workflow, step: Step) -> bool:
-    """Whether the owner has made an equal call that may have taken effect, and has its result if any agent has."""
+    """Whether the owner has made the same call, which may have taken effect, and has its result if any agent has."""
     owner = workflow.header.lease.instance
-    attempts = (it for each in workflow.steps if each.call_digest == step.call_digest for it in each.attempts)
-    owners = (each for each in attempts if is_attempt_of(each.name, owner))
+    same = (each for each in workflow.steps if (each.call_id, each.call_digest) == (step.call_id, step.call_digest))
+    owners = (it for each in same for it in each.attempts if is_attempt_of(it.name, owner))
     sent = [each for each in owners if each.state not in WITHOUT_EFFECT and not each.absent]
     return _has_result(sent) if _has_result(step.attempts) else bool(sent)
 

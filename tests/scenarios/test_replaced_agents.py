@@ -67,6 +67,18 @@ def test_a_call_that_only_the_replaced_agent_has_made_is_reported(sandbox, wante
     assert all("agency.book" in each.detail and "replaced" in each.detail for each in sandbox.incidents())
 
 
+def test_one_call_of_the_owner_does_not_stand_for_two_of_the_replaced_agent(sandbox):
+    agency = Agency()
+    with stalled_agent(workflow("trip")) as wake:
+        wake(lambda: agency.book("hotel"))
+        with workflow("trip", on_existing="resume"):
+            agency.book("seat")
+            wake(lambda: (agency.book("seat"), agency.book("seat")))
+    sandbox.advance("5m")
+    assert list(agency.trips.values()) == ["hotel", "seat", "seat"]
+    assert [each.kind for each in sandbox.incidents()] == ["abandoned_call"]
+
+
 def test_a_call_that_a_later_owner_has_replayed_is_not_reported(sandbox):
     agency = Agency()
     with stalled_agent(workflow("trip")) as wake:
