@@ -214,6 +214,10 @@ class KafkaLedger:
         with _looking_up(questions[0][0]):
             return self._tasks.ask(questions, within_ms)
 
+    async def ask_async(self, questions: list[Question], within_ms: int) -> list[Record]:
+        with _looking_up(questions[0][0]):
+            return await self._tasks.ask_async(questions, within_ms)
+
     def read_archived(self, workflow_id: str, at_ms: int) -> StatusRecord | None:
         with _looking_up(workflow_id):
             return self._tasks.read_archived(workflow_id, at_ms)

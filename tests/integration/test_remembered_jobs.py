@@ -1,5 +1,7 @@
 """On Apache Kafka, a finished job returns its result after its eviction, a change of processor and a rebuild."""
 
+import asyncio
+import threading
 import time
 from contextlib import closing, suppress
 
@@ -22,6 +24,7 @@ from amends.schemas.attributes.workflows import ON_EXISTING
 from amends.schemas.facts import WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.jobs import RETRY
 from amends.schemas.topics import FAUST, TRANSACTIONS
+from amends.tools import AlreadyEnded, LedgerUnavailable
 
 pytestmark = pytest.mark.kafka
 
@@ -55,6 +58,30 @@ def test_a_job_is_done_once_however_late_it_is_delivered(kafka, topic_prefix, tm
             with processor(settings, engine, *options):
                 eventually(is_answered_after_eviction, interval_s=0.5)
     assert lines_of(world) == ["do order"]
+
+
+def test_coroutines_learn_of_an_ended_id_without_a_thread_each(kafka, topic_prefix, monkeypatch):
+    settings = settings_of(kafka, topic_prefix, partitions=1)
+    create_topics(settings)
+    started = []
+    start = threading.Thread.start
+
+    async def enter(runtime, number):
+        async with workflow(f"order-{number}", runtime=runtime):
+            pass
+
+    async def deliver(runtime, numbers):
+        entries = (enter(runtime, number) for number in numbers)
+        return {type(each) for each in await asyncio.gather(*entries, return_exceptions=True)}
+
+    with closing(kafka_runtime(settings, PATIENT)) as runtime, processor(settings, TRANSACTIONS):
+        assert asyncio.run(deliver(runtime, [-1])) == {type(None)}
+        monkeypatch.setattr(threading.Thread, "start", lambda thread: (started.append(thread.name), start(thread)))
+        assert asyncio.run(deliver(runtime, range(4))) == {type(None)}
+        assert "amends-wait_0" not in started
+        assert asyncio.run(deliver(runtime, range(4))) == {AlreadyEnded}
+    with closing(kafka_runtime(settings, PATIENT.model_copy(update={"standing_within_ms": 500}))) as runtime:
+        assert asyncio.run(deliver(runtime, [5])) == {LedgerUnavailable}
 
 
 def test_the_metric_and_the_doctor_say_when_the_limit_shortens_the_period(kafka, monkeypatch):

@@ -6,10 +6,10 @@ import sys
 from pathlib import Path
 
 BUDGETS = {
-    "agent, job H": 2_479,
-    "agent, job S": 1_153,
-    "state machine, job H": 1_376,
-    "state machine, job S": 1_771,
+    "agent, job H": 2_460,
+    "agent, job S": 1_144,
+    "state machine, job H": 1_358,
+    "state machine, job S": 1_769,
 }
 """The jobs' tool declares only an undo, so a feature that a contract must declare may not add to these."""
 

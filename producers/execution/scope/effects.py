@@ -58,7 +58,7 @@ from amends.producers.model.effects import (
     Write,
     WriteEvent,
 )
-from amends.producers.model.ledger import AsksProcessors, ChecksOffsets, History, KnownJob
+from amends.producers.model.ledger import ChecksOffsets, History, KnownJob
 from amends.producers.model.outcome import not_executed
 from amends.schemas.commands import StatusRecord
 from amends.schemas.contract import Contract
@@ -238,7 +238,9 @@ class Scope:
             return await asyncio.to_thread(self.events.read_others, effect)
         if isinstance(effect, AskPreflight):
             return await _run_check_async(effect)
-        if isinstance(effect, ReadLastStatus | FindJob):
+        if isinstance(effect, FindJob):
+            return await self._find_job_async(effect.workflow_id or self.config.workflow_id)
+        if isinstance(effect, ReadLastStatus):
             return await in_own_thread(lambda: self.perform(effect))
         assert isinstance(effect, ReadHistory), effect
         return await asyncio.to_thread(self._read_history, effect)
@@ -274,13 +276,19 @@ class Scope:
         return isinstance(effect, AwaitStatus) and effect.is_required
 
     def _find_job(self, workflow_id: str) -> KnownJob | None:
-        if not isinstance(self._ledger, AsksProcessors):
-            return None
         try:
             return TaskLookup(self._ledger, self.standing_within_ms).find_job(workflow_id)
         except LedgerUnavailable as error:
             if error.__cause__ is None:  # Kafka has answered
                 self._require_known_ledger()
+            raise
+
+    async def _find_job_async(self, workflow_id: str) -> KnownJob | None:
+        try:
+            return await TaskLookup(self._ledger, self.standing_within_ms).find_job_async(workflow_id)
+        except LedgerUnavailable as error:
+            if error.__cause__ is None:
+                await in_own_thread(self._require_known_ledger)
             raise
 
     def _require_known_ledger(self) -> None:

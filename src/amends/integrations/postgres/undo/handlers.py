@@ -70,7 +70,7 @@ def probe(step: Step) -> ProbeAnswer:
     from amends.integrations.postgres.database import DatabaseError
 
     try:
-        with _closed(step) as (_, log):
+        with _closed(step) as (_, [log]):
             if log.rows:
                 return Present({"rows": log.rows}, evidence=f"the database has logged the call {step.key}")
             if log.may_be_pruned:
@@ -110,7 +110,7 @@ def undo(
     remainder = None
     may_skip = False
     try:
-        with _closed(step) as (database, log):
+        with _closed(step) as (database, [log]):
             if (answer := _answer_from_log(step, log)) is not None:
                 return answer
             may_skip = log.rows > 1 and not skip_conflicts
@@ -156,7 +156,7 @@ def _undo_together(*offered: Step) -> Undone | NotUndone | Unknown:
         return _NOT_TOGETHER
     is_committing = False
     try:
-        with _closed(*steps) as (database, *logs):
+        with _closed(*steps) as (database, logs):
             waiting = takewhile(lambda pair: _answer_from_log(*pair) is None, zip(steps, logs, strict=True))
             view = prepare_restore(database)
             tags, restored = restore_together(view, [_tag_of(step) for step, _ in waiting], Decisions())
@@ -190,7 +190,7 @@ def _check_dry(step: Step, check: DryCheck) -> Undone | InUse | NotUndone:
 
     tags = [str(uuid.UUID(each)) for each in check.later_tags]
     try:
-        with _closed(step) as (database, log):
+        with _closed(step) as (database, [log]):
             _lock_tags(database, tags)
             answer = _answer_from_log(step, log)
             if isinstance(answer, InUse | NotUndone):
@@ -257,7 +257,7 @@ def verify(step: Step) -> Undone | StillThere | Unknown:
     from amends.integrations.postgres.database import DatabaseError
 
     try:
-        with _closed(step) as (_, log):
+        with _closed(step) as (_, [log]):
             remains = bool(log.remainder) if log.is_undone else log.rows or _is_lost(step, log)
             if remains:
                 return StillThere()
@@ -290,10 +290,10 @@ def _lock_tags(database: Database, newest_first: list[str]) -> None:
 
 
 @contextmanager
-def _closed(*steps: Step, always_commits: bool = False) -> Iterator[tuple[Database, *tuple[_Log, ...]]]:
+def _closed(*steps: Step, always_commits: bool = False) -> Iterator[tuple[Database, list[_Log]]]:
     """Begin a transaction in which nothing more can be written under the steps' tags. A dry check rolls it back.
 
-    The steps are newest first. Yields the connection, and then the log of each.
+    The steps are newest first. Yields the connection and their logs.
     """
     from amends.integrations.postgres.database import literal
 
@@ -312,7 +312,7 @@ def _closed(*steps: Step, always_commits: bool = False) -> Iterator[tuple[Databa
             "tag < amends.oldest_tag(), coalesce(evidence, '') "
             f"from {listed} join amends.closed using (tag) order by place"
         )
-        yield database, *(_Log._make([*fields, *unpack_evidence(stored)]) for *fields, stored in found)
+        yield database, [_Log._make([*fields, *unpack_evidence(stored)]) for *fields, stored in found]
 
 
 @contextmanager
