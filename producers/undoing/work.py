@@ -7,7 +7,7 @@ With `keep_later`, `later_calls` decides whether it does.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Reversible, Sequence
 from typing import NamedTuple
 
 from amends.producers.model.effects import ReadClock, ReadHistory, ReadLastStatus
@@ -269,8 +269,8 @@ class Work:
         if own is None and not request.thread:
             own = yield ReadLastStatus(request.id)  # which tells an expired job from an unknown one
         elif request.thread and not is_in_thread:  # the id may be that of a message
-            own = _find_answer(request.id, list(self.listed.values()))
-            if own is not None:
+            own = _find_answer(request.id, self.listed.values())
+            if own and read_offer(own):  # a running turn's new status could be the answer to another message
                 own = yield from _refresh(own)
         if own is None and request.later and self._turns.is_full:  # the message may precede the turns that are listed
             raise RefusedError("too_large")
@@ -433,7 +433,7 @@ def _is_running(task: StatusRecord) -> bool:
     return offer.is_running if offer else task.phase in _OPEN
 
 
-def _find_answer(message_id: str, tasks: list[StatusRecord]) -> StatusRecord | None:
+def _find_answer(message_id: str, tasks: Reversible[StatusRecord]) -> StatusRecord | None:
     """Return the latest task for a message. A running task has no offer, so it may be that one."""
     for task in reversed(tasks):
         if (offer := read_offer(task)) and offer.message == shorten(message_id):

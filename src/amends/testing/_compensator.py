@@ -86,7 +86,7 @@ class _HandlerThreads:
 
 
 class Compensator:
-    """Executes the commands of one workflow and lane in sequence, as one task, like a real compensator.
+    """Executes the commands of one workflow and lane in sequence, as one task. Only dry checks run side by side.
 
     A task that sleeps on the sandbox's clock does not count as busy.
 
