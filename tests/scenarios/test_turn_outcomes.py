@@ -206,6 +206,7 @@ def test_the_next_notice_names_a_cut_off_call_that_was_finished_during_its_turn(
         desk.say("m1")
     with answering("m2") as turn, desk.tools.task(thread="ada") as task:
         desk.is_visible = True
+        desk.sandbox.advance("2m")  # a call for another day does not wait for the probe
         task.call_tools([("book", {"day": "Tue"}, "call-2")])
         task.finish("Done.")
     assert ([each.kind for each in turn.notice_items], len(desk.booked)) == (["earlier_kept"], 2)
