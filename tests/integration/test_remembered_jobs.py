@@ -61,7 +61,7 @@ def test_a_job_is_done_once_however_late_it_is_delivered(kafka, topic_prefix, tm
 
 
 def test_coroutines_learn_of_an_ended_id_without_a_thread_each(kafka, topic_prefix, monkeypatch):
-    settings = settings_of(kafka, topic_prefix, partitions=1)
+    settings = settings_of(kafka, topic_prefix, partitions=1).model_copy(update={"lanes": ("files",)})
     create_topics(settings)
     started = []
     start = threading.Thread.start
