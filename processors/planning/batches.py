@@ -15,9 +15,9 @@ them side by side (`compensators.core.sequences`).
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from heapq import heappop, heappush
-from itertools import islice
+from itertools import chain, islice
 
 from amends.processors.aggregate.covered_steps import (
     may_be_going_with_another,
@@ -55,11 +55,15 @@ class ReadyWork(Record):
     spare: dict[str, list[Step]]  # by contract, the ready steps beyond their tool's limit of batches
 
 
-def ready(workflow: Workflow, now_ms: int, wake: Callable[[int], None], overtaking: Sequence[Step]) -> ReadyWork:
+def ready(
+    workflow: Workflow, now_ms: int, wake: Callable[[int], None], overtaking: Sequence[Step], permitted: Collection[int]
+) -> ReadyWork:
     """Return the work that is ready now, and call `wake` with each time at which more will be.
 
     Args:
         overtaking: The steps that are ready although stalled steps hold them.
+        permitted: The steps of the batches that are under way. They go first, or else a batch would lose its place
+            between two of its undos, and run beside its replacement.
     """
     dependencies = workflow.undo_order()
     kept_back = workflow.kept_back()
@@ -67,14 +71,24 @@ def ready(workflow: Workflow, now_ms: int, wake: Callable[[int], None], overtaki
     made = ReadyWork(dependencies, [], [], [], defaultdict(list))
     under_way = defaultdict[str, set[str]](set)  # by lane, a name for each batch
     heads: list[tuple[Rank, Step, Contract]] = []
-    queues = list(dependencies.ready.values())
+    queues: list[Iterable[Rank]] = list(dependencies.ready.values())
+    if permitted:
+        pending = filter(dependencies.is_pending, permitted)
+        begun = sorted(dependencies.rank_of(each) for each in pending if not dependencies.held_by(each))
+        queues = [
+            chain(
+                [rank for rank in begun if workflow.steps[rank[2]].tool_name == tool],
+                (rank for rank in queue if rank[2] not in permitted),
+            )
+            for tool, queue in dependencies.ready.items()
+        ]
     if overtaking:
         queues.append([dependencies.rank_of(step.number) for step in overtaking])
     for queue in queues:
         free = (rank for rank in queue if rank[2] not in kept_back) if kept_back else queue
         free = (rank for rank in free if rank[2] not in postponed) if postponed else free
         heads.extend(_of_tool(workflow, islice(free, EXAMINED_MAX), now_ms, wake, under_way, made))
-    for _, step, contract in sorted(heads):
+    for _, _, step, contract in sorted([(head[1].number not in permitted, *head) for head in heads]):
         of_lane = under_way[lane_of(contract)]
         if len(of_lane) < LANE_BATCHES_MAX:
             of_lane.add(step.step_id)

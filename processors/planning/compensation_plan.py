@@ -86,6 +86,7 @@ def plan(
     fresh: RepeatTimes = NONE,
     down_tools: Collection[str] = (),
     appended_at_ms: int | None = None,
+    permitted: Collection[int] = (),
 ) -> Plan:
     """Return the commands that a workflow needs now.
 
@@ -97,6 +98,7 @@ def plan(
         down_tools: The tools whose open circuit breaker has been reported.
         appended_at_ms: The ledger's time, by which a step is overdue. A processor that lags may not yet have read that
             the outage has ended. The default is `now_ms`.
+        permitted: The steps whose undos hold permits.
     """
     made = Plan([], as_of)
     header = workflow.header
@@ -114,7 +116,7 @@ def plan(
         made.commands += [
             build_probe(workflow, s, c, as_of, now_ms) for s, c in asked if s.number in workflow.outstanding
         ]
-        _plan_undos(workflow, fresh, now_ms, made, overtaking)
+        _plan_undos(workflow, fresh, now_ms, made, overtaking, permitted)
     return made
 
 
@@ -202,11 +204,13 @@ def _probe_due(workflow: Workflow, step: Step, now_ms: int) -> Due:
     )
 
 
-def _plan_undos(workflow: Workflow, fresh: RepeatTimes, now_ms: int, made: Plan, overtaking: list[Step]) -> None:
+def _plan_undos(
+    workflow: Workflow, fresh: RepeatTimes, now_ms: int, made: Plan, overtaking: list[Step], permitted: Collection[int]
+) -> None:
     if (order := workflow.header.undo_request.order) and order.is_held:
         made.is_held_up = True
         return
-    found = ready(workflow, now_ms, made.wake, overtaking)
+    found = ready(workflow, now_ms, made.wake, overtaking, permitted)
     made.children = found.children
     made.is_held_up = not found.heads
     for step, contract in found.unsure:

@@ -30,7 +30,7 @@ from amends.processors.output.backlog import (
 )
 from amends.processors.output.outbox import Outbox, SentRecords, dead_record
 from amends.processors.output.status import status_signature
-from amends.processors.planning.batches import waits_for_late_undo
+from amends.processors.planning.batches import TOOL_BATCHES_MAX, waits_for_late_undo
 from amends.processors.planning.compensation_plan import Plan, plan
 from amends.processors.planning.dry_checks import list_dry_checks
 from amends.processors.planning.timeouts import armed_timers, build_timeout, put_off, soonest_ms
@@ -339,6 +339,7 @@ class Partition:
                 fresh=sent.commands,
                 down_tools=admission.down_tools,
                 appended_at_ms=self._appended_at_ms,
+                permitted=admission.list_permitted(slot) if len(workflow.outstanding) > TOOL_BATCHES_MAX else (),
             )
         checks = []
         if workflow.header.undo_request.intent:

@@ -245,6 +245,10 @@ class Admission:
         is_known = slot in self._held or slot in self.outages.tools
         return is_known or bool(workflow.undoing) or self.inquiries.concern(slot, workflow)
 
+    def list_permitted(self, slot: Slot) -> set[int]:
+        """Return the steps of a run whose undos hold permits."""
+        return {permit.number for batch in self._held.get(slot, ()) for permit in batch}
+
     def look(self, slot: Slot, workflow: Workflow) -> None:
         """Bring a workflow's permits, and the outages that it waits for, up to date with its state."""
         if workflow.interrupted or slot in self.outages.tools:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from tests.support.partition_ledger import Ledger, contract_of
-from tests.support.plan_builders import commanded, did, fail, ledger
+from tests.support.plan_builders import commanded, did, fail, ids, ledger
 
 from amends.processors.planning.batches import TOOL_BATCHES_MAX
 from amends.schemas.commands import UndoCommand
@@ -123,3 +123,25 @@ def test_batches_keep_a_declared_rate_limit() -> None:
         rollback.run()
         assert 0 < len(rollback.undone) <= 5 * second
     assert max(map(len, commanded(rollback.on))) > 1
+
+
+@pytest.mark.parametrize(("undos_max", "peak"), [(1, 1), (None, TOOL_BATCHES_MAX)])
+def test_a_chain_keeps_its_place_between_two_undos_that_start_one_by_one(undos_max: int | None, peak: int) -> None:
+    contract = limited(undos_max=undos_max, idempotency=Idempotency.NEITHER)
+    on = ledger()
+    on.start()
+    for number in range(40):
+        did(on, f"s{number}", contract=contract, touches=ids(f"item {number % 8}"))
+    fail(on)
+    chains, undone, peaks = {}, set(), set()
+    while len(undone) < 40:
+        chains |= {run[-1]: run for run in commanded(on) if run[-1] not in undone | chains.keys()}
+        peaks.add(len(chains))
+        owner = next(iter(chains))
+        step_id, *rest = chains.pop(owner)
+        on.undo(step_id, UndoStatus.STARTED, owner=owner, lease_ms=30_000)
+        on.undo(step_id, UndoStatus.UNDONE, owner=owner)
+        undone.add(step_id)
+        if rest:
+            chains[owner] = rest
+    assert max(peaks) == peak
