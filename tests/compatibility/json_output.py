@@ -36,6 +36,7 @@ from amends.kafka.records import Ack, Record, TopicPartition
 from amends.kafka.schema_registry.subjects import Subject, examine, register
 from amends.kafka.signing.check import cluster_id
 from amends.kafka.signing.processors import Verification, compare_processors
+from amends.producers.execution.lane_watch import find_lane_problem
 from amends.schemas.commands import DeadLetter, Incident, Phase, StatusRecord
 from amends.schemas.facts import LedgerEvent, Party, StepEvent, StepStatus, UndoStatus, WorkflowEvent, WorkflowStatus
 from amends.schemas.rules.operator_actions import Target
@@ -183,6 +184,7 @@ def _fake_cluster() -> Iterator[None]:
         (cluster_id, _returning(TEXT)),
         (TopicLister, _returning(types.SimpleNamespace(list=_returning((TEXT, {}))))),
         (existing_lanes, _returning(["default"])),
+        (find_lane_problem, _returning(None)),
         (connect_with_acls, _returning(None)),
         (create_topics, _returning([TEXT])),
         (examine_topics, _returning(_sample(TopicsReport))),
