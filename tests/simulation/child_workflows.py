@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from tests.simulation.external_services import BY_HAND, AppliedEffect, World
-from tests.simulation.invariants import is_reported_as_late
+from tests.simulation.invariants import is_held, is_reported_as_late
 from tests.simulation.ledger_history import Case
 from tests.simulation.violation import Violation
 
@@ -68,6 +68,8 @@ def _rolls_back_child(case: Case, rollback: StoredRollback, link: ParentLink) ->
 def _check_child_rolled_back(case: Case, link: ParentLink) -> list[Violation]:
     header = link.child.header
     if header.rollbacks or link.is_reported or case.is_held_up(link.parent, link.offset):
+        return []
+    if is_held(link.parent.header):
         return []
     message = (
         f"{header.workflow_id} is {header.phase}, although its parent {link.parent.header.workflow_id} rolled back"
