@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from functools import partial
 from random import Random
 
@@ -28,6 +29,8 @@ DECIDED_KINDS = frozenset(
     {"undo_failed", "irreversible", "unknown", "window_closed", "changed_since", "arguments_missing"}
 )
 
+EDITS_MAX = 20
+"""For one incident. A refused edit raises the incident's version, which an operator would otherwise answer forever."""
 EDITED_BY = "by"
 """The argument that names the operator who edited an undo. Services ignore it."""
 
@@ -43,6 +46,7 @@ class Operator(Process):
         self._pipeline = pipeline
         self._knowledge_by_id = knowledge_by_id
         self._unanswered = 0
+        self._edits = Counter()
 
     def is_busy(self) -> bool:
         """Whether a decision is still on its way to the ledger, which then lags behind the services' books."""
@@ -138,8 +142,9 @@ class Operator(Process):
         if not there or not takes or tool is None or tool.kind.compares:
             return None
         rng = Random(f"{incident.incident_id} {incident.version} {self._pipeline.schedule.now_ms}")
-        if rng.random() >= self._pipeline.mix.edits:
+        if rng.random() >= self._pipeline.mix.edits or self._edits[incident.incident_id] >= EDITS_MAX:
             return None
+        self._edits[incident.incident_id] += 1
         meant = {"subject": there[-1].subject} if tool.kind.from_input else {"number": there[-1].number}
         return encode_payload(meant | {EDITED_BY: "alice", "at": self._pipeline.schedule.now_ms})
 

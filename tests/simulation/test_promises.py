@@ -14,6 +14,7 @@ from amends.processors.store import workflow_store
 SEEDS = 1_000
 BATCH = 50
 REGRESSION_SEEDS = {
+    19003004662: "checker: the operator answered each refusal of an edit with further edits, and never stopped",
     19003002303: "checker: a child waited with its parent for an operator's decision on a newer turn of the same Undo",
     19003001411: "checker: a covered step waited with its covering step behind a reported outage, and was overtaken",
     17103003202: "the late answer of a probe of an open call stood for the check of that call's doubted refusal",
