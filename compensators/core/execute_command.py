@@ -153,7 +153,7 @@ def _start_and_run(command: UndoCommand, members: list[ClaimedAttempt], ends: li
                 if not outcomes:
                     following = _list_joinable(checked[place : place + offered])[1:]
                     outcomes = yield from run_undo_attempts(member, started_at_ms, *following)
-                    offered = 2 * len(outcomes)  # so that little work is tried in vain
+                    offered = 2 * len(outcomes)  # a failed merge then wastes little work
                 outcome = outcomes.pop(0)
                 going = outcome.status in CLOSING
                 sent.append((member, outcome))

@@ -332,6 +332,7 @@ class Partition:
             or workflow.header.lease.awaits_agent
             or may_be_asked
         ):
+            has_rival_batches = len(workflow.outstanding) > TOOL_BATCHES_MAX  # otherwise every ready step has a place
             made = plan(
                 workflow,
                 self.applied_to,
@@ -339,7 +340,7 @@ class Partition:
                 fresh=sent.commands,
                 down_tools=admission.down_tools,
                 appended_at_ms=self._appended_at_ms,
-                permitted=admission.list_permitted(slot) if len(workflow.outstanding) > TOOL_BATCHES_MAX else (),
+                permitted=admission.list_permitted(slot) if has_rival_batches else (),
             )
         checks = []
         if workflow.header.undo_request.intent:

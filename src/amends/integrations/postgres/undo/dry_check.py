@@ -36,7 +36,7 @@ def try_undos(database: Database, tags: list[str], check: DryCheck) -> list[str]
             raise
         database.execute(f"update amends.closed set is_undone = true, remainder = null where {has_tag(group)}")
         tags = tags[len(group) :]
-        offered = 2 * len(group) if restored.is_plain else 1  # so that little work is tried in vain
+        offered = 2 * len(group) if restored.is_plain else 1  # a failed merge then wastes little work
         comparison = restored.comparison
         if comparison.put_back:
             put_back[tag] = comparison

@@ -71,7 +71,7 @@ class LogView:
         self.forget()
 
     def forget(self) -> None:
-        """Read definitions anew. The end of a transaction or a savepoint's rollback has released their locks."""
+        """Read definitions again. The end of a transaction or a savepoint's rollback has released their locks."""
         read_definition.cache_clear()
         self._columns = ""
 
